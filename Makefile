@@ -195,7 +195,7 @@ soak: test-binaries
 	EDGEFLOW_SOAK=$(SECONDS) $(ALONE) soak::factories::
 
 ## upgrades a cloud and a site from the release FROM to this build, and back; that release is built with little optimization
-FROM ?= 6cf3ae30
+FROM ?= 11afbfd2
 PREVIOUS := $(TARGET)/release-$(FROM)
 upgrade-test: test-binaries
 	[ -d "$(PREVIOUS)" ] || { mkdir -p "$(PREVIOUS)" && git archive $(FROM) | tar -x -C "$(PREVIOUS)"; }

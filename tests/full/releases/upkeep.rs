@@ -13,7 +13,7 @@ use std::process::Command;
 
 /// An `efctl serve` that keeps its address across restarts, with its paths under `work`.
 pub struct UpgradableService {
-    ctl: EfctlClient,
+    pub ctl: EfctlClient,
     address: String,
     process: Option<TestProcess>,
 }
@@ -48,7 +48,7 @@ impl UpgradableService {
     }
 
     #[track_caller]
-    fn stop(&mut self) {
+    pub fn stop(&mut self) {
         let Some(mut process) = self.process.take() else { return };
         process.signal(libc::SIGTERM);
         let ended = wait::found(PATIENCE, || process.ended()).expect("it ends");

@@ -1,6 +1,8 @@
 //! A cloud and a site are upgraded from the last release to this build, and back. The cloud is either one `efctl serve`, or a
 //! cluster whose processes restart one at a time, as docs/operate/upgrade.md describes.
 
+mod connectors;
+
 use crate::full::cluster::coordinators::assert_totals;
 use crate::full::releases::upkeep::{UpgradableService, replace_binaries};
 use ef_tests::fleet::jobs::{FOLLOW, await_rows, totals};
