@@ -123,7 +123,10 @@ impl LeaderCore {
 
         // A failed job's state is retained for the user who submitted it.
         let has_failed = self.meta.jobs.get(job_id).is_none_or(|job| job.state == JobState::Failed);
-        self.meta.is_saved(job_id) || has_failed || resumes_at_next_start
+        let is_stopped =
+            |job: &JobRecord| job.state == JobState::Finished && job.stopping.is_some() && !job.was_drained();
+        let was_stopped = self.meta.jobs.get(job_id).is_some_and(is_stopped);
+        self.meta.is_saved(job_id) || was_stopped || has_failed || resumes_at_next_start
     }
 
     /// True for a job that was cancelled without a savepoint, unless this process resumes it at its next start.
