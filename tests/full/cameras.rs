@@ -10,6 +10,7 @@ mod planning;
 mod privacy;
 mod recordings;
 mod retention;
+mod tls;
 pub mod videos;
 
 use ef_tests::prerequisite::fail_as_missing;

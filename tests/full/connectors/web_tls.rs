@@ -9,10 +9,10 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-/// Starts a server that accepts every request, and returns its URL.
-fn server(address: Ipv4Addr, certificate: &Path, key: &Path) -> String {
+/// Starts a server that accepts every request, and returns its URL and the headers that it has received.
+pub fn start_https_server(address: Ipv4Addr, certificate: &Path, key: &Path) -> (String, Arc<Mutex<String>>) {
     let chain = vec![CertificateDer::from_pem_file(certificate).expect("a certificate")];
     let config = ServerConfig::builder_with_provider(Arc::new(ef_store::tls::create_crypto_provider()));
     let config = config.with_safe_default_protocol_versions().expect("ring has them").with_no_client_auth();
@@ -20,18 +20,21 @@ fn server(address: Ipv4Addr, certificate: &Path, key: &Path) -> String {
     let config = Arc::new(config.expect("the key is the certificate's"));
     let listener = TcpListener::bind((address, 0)).expect("a free port");
     let url = format!("https://{}", listener.local_addr().expect("it is bound"));
+    let headers = Arc::<Mutex<String>>::default();
+    let received = headers.clone();
     std::thread::spawn(move || {
         for socket in listener.incoming().flatten() {
             let connection = ServerConnection::new(config.clone()).expect("the configuration is valid");
             // A client that does not trust the certificate ends the handshake.
-            let _ = answer(BufReader::new(StreamOwned::new(connection, socket)));
+            let _ = answer(BufReader::new(StreamOwned::new(connection, socket)), &received);
         }
     });
-    url
+    (url, headers)
 }
 
-fn answer(mut stream: BufReader<impl Read + Write>) -> io::Result<()> {
+fn answer(mut stream: BufReader<impl Read + Write>, received: &Mutex<String>) -> io::Result<()> {
     let head: Vec<String> = stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    received.lock().expect("no panic").push_str(&head.join("\n"));
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     stream.read_exact(&mut vec![0; length.unwrap_or(0)])?;
     let body = r#"{"errors":false}"#;
@@ -42,6 +45,7 @@ fn answer(mut stream: BufReader<impl Read + Write>) -> io::Result<()> {
 #[test]
 fn servers_are_verified_by_the_given_certificates() {
     let [ours, others] = [(); 2].map(|()| TestCertificates::make().expect("openssl makes them"));
+    let server = |address, certificate: &Path, key: &Path| start_https_server(address, certificate, key).0;
     let issued = server(Ipv4Addr::LOCALHOST, &ours.server(), &ours.server_key());
     let self_signed = server(Ipv4Addr::LOCALHOST, &ours.authority(), &ours.authority_key());
     // The certificate does not name this loopback address.
@@ -56,8 +60,8 @@ fn servers_are_verified_by_the_given_certificates() {
         (influxdb, &issued, ours.authority(), None),
         (elasticsearch, &issued, ours.authority(), None),
         (influxdb, &self_signed, ours.authority(), None),
-        (http, &issued, others.authority(), Some("invalid peer certificate")),
-        (http, &self_signed, others.authority(), Some("invalid peer certificate")),
+        (http, &issued, others.authority(), Some("put its issuer's certificate")),
+        (http, &self_signed, others.authority(), Some("or the certificate itself, in 'tls.ca.pem'")),
         (http, &misnamed, ours.authority(), Some("not valid for name")),
         (http, &misnamed, ours.server(), Some("not valid for name")),
         (http, &issued, ours.server_key(), Some("option 'tls.ca.pem': found no certificate")),

@@ -43,6 +43,21 @@ impl TestCertificates {
         Ok((self.file(&format!("{host}.crt")), self.file(&format!("{host}.key"))))
     }
 
+    /// Issues a certificate of X.509 version 1 with an RSA key, as Mosquitto's manual does. It is valid for `days`, and has the
+    /// host only in its common name. Returns the certificate and its key.
+    pub fn issue_version_1(&self, name: &str, host: &str, days: i32) -> Result<(PathBuf, PathBuf)> {
+        for arguments in [
+            format!(
+                "req -new -config defaults -newkey rsa:2048 -nodes -subj /CN={host} -keyout {name}.key -out {name}.csr"
+            ),
+            format!("x509 -req -in {name}.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days {days} -out {name}.crt"),
+        ] {
+            let done = Command::new("openssl").current_dir(self.folder.path()).args(arguments.split(' ')).output()?;
+            ensure!(done.status.success(), "openssl made no certificate: {}", String::from_utf8_lossy(&done.stderr));
+        }
+        Ok((self.file(&format!("{name}.crt")), self.file(&format!("{name}.key"))))
+    }
+
     /// Issues a coordinator's certificate with these extended key usages, and returns the flags for it.
     pub fn issue_for_coordinator(&self, name: &str, usages: &str) -> Result<Vec<String>> {
         let names = format!("subjectAltName=IP:127.0.0.1,URI:edgeflow://tests/coordinator/{name}");

@@ -26,13 +26,19 @@ impl RtspCamera {
     /// Starts the camera.
     #[track_caller]
     pub fn start(video: &Path) -> RtspCamera {
+        RtspCamera::start_with_tls(video, None)
+    }
+
+    /// `tls`: the certificate and the key for [`Self::tls_url`].
+    #[track_caller]
+    pub fn start_with_tls(video: &Path, tls: Option<(PathBuf, PathBuf)>) -> RtspCamera {
         let cached = std::env::home_dir()
             .map(|home| home.join(".cache/edgeflow/mediamtx/bin/mediamtx"))
             .filter(|path| path.is_file());
         let executable = cached
             .map_or_else(|| executables::find("mediamtx", "mediamtx of conda-forge; install micromamba first"), Ok)
             .required();
-        let server = ExternalServer::start(MediaMtx { executable }).unwrap_or_else(|error| panic!("{error:#}"));
+        let server = ExternalServer::start(MediaMtx { executable, tls }).unwrap_or_else(|error| panic!("{error:#}"));
         let mut camera = RtspCamera { server, video: video.into(), publisher: None };
         camera.publish();
         camera
@@ -40,6 +46,10 @@ impl RtspCamera {
 
     pub fn url(&self) -> String {
         format!("rtsp://127.0.0.1:{}/door", self.server.port(0))
+    }
+
+    pub fn tls_url(&self) -> String {
+        format!("rtsps://127.0.0.1:{}/door", self.server.port(1))
     }
 
     /// Starts the video again, as is needed after the server was stopped.
@@ -55,19 +65,28 @@ impl RtspCamera {
 /// The executable of MediaMTX.
 pub struct MediaMtx {
     executable: PathBuf,
+    tls: Option<(PathBuf, PathBuf)>,
 }
 
 impl ServerBinary for MediaMtx {
     const NAME: &'static str = "mediamtx";
-    const PORTS: usize = 1;
+    const PORTS: usize = 2;
 
     fn prepare(&self, home: &Path, ports: &[u16]) -> Result<()> {
-        let settings = format!(
+        let mut settings = format!(
             "rtspAddress: 127.0.0.1:{}\nrtspTransports: [tcp]\nrtmp: no\nhls: no\nwebrtc: no\nsrt: no\npaths: {{door: {{}}}}\n\
              authInternalUsers:\n- {{user: any, permissions: [{{action: publish}}]}}\n\
              - {{user: {USER}, pass: 'sha256:{PASSWORD_DIGEST}', permissions: [{{action: read}}]}}\n",
             ports[0]
         );
+        if let Some((certificate, key)) = &self.tls {
+            settings += &format!(
+                "rtspEncryption: optional\nrtspsAddress: 127.0.0.1:{}\nrtspServerCert: {}\nrtspServerKey: {}\n",
+                ports[1],
+                certificate.display(),
+                key.display()
+            );
+        }
         Ok(std::fs::write(home.join("mediamtx.yml"), settings)?)
     }
 

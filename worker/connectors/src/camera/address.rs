@@ -1,21 +1,26 @@
 //! Builds the address that ffmpeg gets for a network camera, and keeps its secrets out of messages.
 
 use super::options::{CameraAddress, CameraKind, CameraOptions};
+use super::tls_relay::TlsRelay;
 use crate::net::guard::AddressGuard;
+use crate::net::trust::{self, ServerCheck};
 use crate::secrets::SecretResolver;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
 
 /// A camera's address with its credentials. It implements neither Debug nor Display, because it holds them.
 #[derive(Clone)]
 pub struct RevealedAddress {
     pub url: String,
-    /// The value of the header `Host`, if `url` has an IP address in place of a name.
+    /// The value of the header `Host`, which `url` does not show.
     pub host: Option<String>,
+    /// Set for a camera with TLS. `url` then leads to this relay.
+    pub relay: Option<Arc<TlsRelay>>,
     hidden: Vec<String>,
 }
 
 impl RevealedAddress {
-    /// Resolves the secrets and the host, and checks the host with `guard`. Without TLS, ffmpeg gets the checked IP address,
+    /// Resolves the secrets and the host, and checks the host with `guard`. Only the checked IP addresses are used,
     /// so that a second lookup cannot lead elsewhere.
     pub fn new(
         camera: &CameraAddress,
@@ -32,7 +37,12 @@ impl RevealedAddress {
         }
 
         let Some((scheme, rest)) = url.split_once("://").filter(|_| camera.kind != CameraKind::File) else {
-            return Ok(RevealedAddress { url: url.strip_prefix("file://").unwrap_or(&url).into(), host: None, hidden });
+            return Ok(RevealedAddress {
+                url: url.strip_prefix("file://").unwrap_or(&url).into(),
+                host: None,
+                relay: None,
+                hidden,
+            });
         };
 
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
@@ -44,19 +54,25 @@ impl RevealedAddress {
             ),
         };
 
-        let found = (host.trim_matches(['[', ']']), port).to_socket_addrs();
-        let mut found: Vec<IpAddr> =
-            found.map_err(|_| format!("the host '{host}' is not known"))?.map(|it| it.ip()).collect();
-        found.iter().try_for_each(|address| guard.admit(host, *address))?;
+        let bare_host = host.trim_matches(['[', ']']);
+        let mut found: Vec<SocketAddr> = (bare_host, port).to_socket_addrs().into_iter().flatten().collect();
+        found.iter().try_for_each(|address| guard.admit(host, address.ip()))?;
         found.sort();
+        let first = *found.first().ok_or_else(|| format!("the host '{host}' is not known"))?;
 
-        let is_name =
-            host.parse::<IpAddr>().is_err() && host.chars().all(|it| it.is_ascii_alphanumeric() || ".-_".contains(it));
-        let host_header = (scheme == "http" && is_name).then(|| authority.to_owned());
-        let authority = match found.first() {
-            Some(address) if !scheme.ends_with('s') => SocketAddr::new(*address, port).to_string(),
-            _ => format!("{host}:{port}"),
+        let is_plain = authority.chars().all(|it| it.is_ascii_alphanumeric() || ".-_:[]".contains(it));
+        let host_header = (camera.kind == CameraKind::Mjpeg && is_plain).then(|| authority.to_owned());
+        let relay = if scheme.ends_with('s') {
+            let ca = options.ca.as_ref().map(reveal).transpose()?;
+            let config = trust::build_client_config(ca.as_deref(), ServerCheck::NameUnlessGiven)
+                .map_err(|error| error.message)?;
+            Some(Arc::new(TlsRelay::start(bare_host, found, config).map_err(|error| format!("TLS: {error}"))?))
+        } else {
+            None
         };
+
+        let scheme = scheme.trim_end_matches('s');
+        let authority = relay.as_ref().map_or(first, |relay| relay.address);
         let username = options.username.as_ref().map(reveal).transpose()?;
         let password = options.password.as_ref().map(reveal).transpose()?;
         let password = password.unwrap_or_default();
@@ -66,6 +82,7 @@ impl RevealedAddress {
         Ok(RevealedAddress {
             url: format!("{scheme}://{credentials}{authority}{}", path.replace(' ', "%20")),
             host: host_header,
+            relay,
             hidden,
         })
     }

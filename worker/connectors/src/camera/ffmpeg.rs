@@ -2,6 +2,7 @@
 //!
 //! The address of a network camera goes to standard input, so its password is in no process listing. A job chooses neither the
 //! executable nor any argument, and the allowed protocols and formats exclude playlists, which could name other files or hosts.
+//! They also exclude TLS, which is left to the [relay](super::tls_relay), so that no redirect leads to an unverified server.
 
 use super::address::RevealedAddress;
 use super::options::{CameraAddress, CameraKind, CameraOptions};
@@ -173,7 +174,7 @@ impl FrameDecoder {
             },
             Err(error) => format!("the output of ffmpeg cannot be read: {error}"),
         };
-        Err(unavailable(cause))
+        Err(unavailable(self.address.relay.as_ref().and_then(|relay| relay.find_failure()).unwrap_or(cause)))
     }
 
     /// Whether a decoder that paints onto grey has reported an error before its first frame, or that frame is mostly this grey.
@@ -325,14 +326,12 @@ fn input(command: &mut Command, kind: CameraKind, url: &str, timeout_ms: u64, se
             command.args(["-f", "v4l2", "-i", url]);
             return String::new();
         }
-        CameraKind::Rtsp => (
-            "pipe,rtsp,rtsps,rtp,tcp,tls",
-            "concat,rtsp,mpegts",
-            "option rtsp_transport tcp\noption allowed_media_types video\n",
-        ),
+        CameraKind::Rtsp => {
+            ("pipe,rtsp,rtp,tcp", "concat,rtsp,mpegts", "option rtsp_transport tcp\noption allowed_media_types video\n")
+        }
         // MJPEG has no times of its own.
         CameraKind::Mjpeg => {
-            ("pipe,http,https,tcp,tls", "concat,mpjpeg,mjpeg,jpeg_pipe", "option use_wallclock_as_timestamps 1\n")
+            ("pipe,http,tcp", "concat,mpjpeg,mjpeg,jpeg_pipe", "option use_wallclock_as_timestamps 1\n")
         }
     };
 

@@ -21,6 +21,8 @@ mod playlist;
 #[cfg(feature = "vision")]
 mod source;
 #[cfg(feature = "vision")]
+mod tls_relay;
+#[cfg(feature = "vision")]
 mod video;
 #[cfg(feature = "vision")]
 mod video_reader;

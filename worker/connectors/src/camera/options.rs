@@ -17,6 +17,11 @@ const NAMED_URL: OptionSpec = OptionSpec::new("url.NAME", ADDRESS, "The address 
 const USERNAME: OptionSpec =
     OptionSpec::new("username", OptionSpec::TEXT, "The user name for all cameras of the table.");
 const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The password of that user.");
+const CA: OptionSpec = OptionSpec::new(
+    "tls.ca.pem",
+    "PEM text",
+    "CA certificates for verifying the cameras, or their own certificates. Defaults to the system's root certificates.",
+);
 const FPS: OptionSpec = OptionSpec::new(
     "fps",
     "a number from 0.01 to 1000",
@@ -65,7 +70,7 @@ const SPEED: OptionSpec = OptionSpec::new(
 );
 
 pub const OPTIONS: &[&OptionSpec] = &[
-    &URL, &NAMED_URL, &USERNAME, &PASSWORD, &FPS, &WIDTH, &STILL, &KEYFRAMES, &HWACCEL, &TIMEOUT, &FROZEN, &START,
+    &URL, &NAMED_URL, &USERNAME, &PASSWORD, &CA, &FPS, &WIDTH, &STILL, &KEYFRAMES, &HWACCEL, &TIMEOUT, &FROZEN, &START,
     &SPEED,
 ];
 
@@ -93,6 +98,7 @@ pub struct CameraOptions {
     pub cameras: Vec<CameraAddress>,
     pub username: Option<SecretTemplate>,
     pub password: Option<SecretTemplate>,
+    pub ca: Option<SecretTemplate>,
     pub fps: f64,
     pub width: u32,
     pub still_interval_ms: u64,
@@ -139,12 +145,22 @@ impl CameraOptions {
             return Err(USERNAME.missing(options));
         }
 
+        let ca = CA.template(options)?;
+        let has_tls =
+            |camera: &CameraAddress| ["rtsps://", "https://"].iter().any(|it| camera.url.as_str().starts_with(it));
+        if ca.is_some() && !cameras.iter().any(has_tls) {
+            return Err(
+                CA.error(options, "option 'tls.ca.pem' is set, but no camera uses TLS; use 'rtsps://…' or 'https://…'")
+            );
+        }
+
         let rate = |text: &str| text.trim().parse().ok().filter(|rate| (0.01..=1000.0).contains(rate));
         let decoders = ["none", "auto", "cuda", "vaapi", "qsv", "drm", "rkmpp", "videotoolbox"];
         Ok(CameraOptions {
             cameras,
             username,
             password,
+            ca,
             fps: FPS.get(options, rate)?,
             width: WIDTH.get(options, |text| text.trim().parse().ok().filter(|width| (16..=4096).contains(width)))?,
             still_interval_ms: STILL.duration_ms(options)?,

@@ -3,13 +3,16 @@
 
 use super::packet::{self, ConnAck, FixedHeader, MqttConnect, MqttPacket, PACKET_BYTES};
 use super::reason;
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::{Error, Result};
+use crate::net::trust::{self, ServerCheck};
 use crate::secrets::SecretResolver;
 use bytes::{Buf, BytesMut};
 use ef_proto::connector::{MqttBroker, MqttConnectionOptions, MqttVersion};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::secret::{SecretString, SecretTemplate};
 use futures::future::BoxFuture;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,9 +20,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 
 /// Timeout for TCP, TLS and the broker's response together.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,6 +48,8 @@ pub struct BrokerLink {
     keep_alive: Duration,
     heard: Instant,
     pings: Interval,
+    /// Number of pings on this connection.
+    pub ping_count: u64,
 }
 
 impl BrokerLink {
@@ -58,6 +60,11 @@ impl BrokerLink {
     /// Whether all packets were sent.
     pub fn is_sent(&self) -> bool {
         self.unsent().is_empty() && !self.unflushed
+    }
+
+    pub fn send_ping(&mut self) {
+        self.ping_count += 1;
+        self.out.extend_from_slice(&packet::PINGREQ);
     }
 
     /// Reads without waiting. False: no bytes are available now; [`Self::exchange`] detects a closed connection.
@@ -102,7 +109,7 @@ impl BrokerLink {
                 } else if self.heard.elapsed() > self.keep_alive.mul_f32(1.5) {
                     return Err(format!("the broker has sent nothing for {} s", self.heard.elapsed().as_secs()));
                 }
-                self.out.extend_from_slice(&packet::PINGREQ);
+                self.send_ping();
             }
         }
         Ok(())
@@ -200,45 +207,14 @@ impl MqttDialler {
             return Err(Feature::Tls.missing());
         }
 
-        let pem = |key: &str, what: &str| Error::invalid(format!("option '{key}': {what}, expected PEM text"));
-        let certificates = |key: &str, template: &SecretTemplate| -> Result<Vec<CertificateDer<'static>>> {
-            let text = self.secrets.reveal(template)?;
-            let found: std::result::Result<Vec<_>, _> =
-                CertificateDer::pem_slice_iter(text.expose().as_bytes()).collect();
-            let found = found.map_err(|error| pem(key, &error.to_string()))?;
-            if found.is_empty() { Err(pem(key, "found no certificate")) } else { Ok(found) }
-        };
-
-        let mut roots = RootCertStore::empty();
-        match &self.connection.ca {
-            Some(template) => {
-                for certificate in certificates("tls.ca.pem", template)? {
-                    roots.add(certificate).map_err(|error| pem("tls.ca.pem", &error.to_string()))?;
-                }
-            }
-            None => {
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                if roots.is_empty() {
-                    let what = "this machine has no root certificates; put the broker's CA certificate in 'tls.ca.pem'";
-                    return Err(Error::new(ErrorCode::NotFound, what));
-                }
-            }
+        let reveal =
+            |template: &Option<SecretTemplate>| template.as_ref().map(|it| self.secrets.reveal(it)).transpose();
+        let ca = reveal(&self.connection.ca)?;
+        let mut config = trust::build_client_config(ca.as_ref().map(SecretString::expose), ServerCheck::ListedNames)?;
+        if let Some((chain, key)) = reveal(&self.connection.certificate)?.zip(reveal(&self.connection.key)?) {
+            trust::add_client_certificate(&mut config, chain.expose(), key.expose())?;
         }
-
-        let provider = Arc::new(ef_store::tls::create_crypto_provider());
-        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.map_err(|error| Error::new(ErrorCode::Internal, format!("TLS: {error}")))?;
-        let config = config.with_root_certificates(roots);
-        let (Some(certificate), Some(key)) = (&self.connection.certificate, &self.connection.key) else {
-            return Ok(config.with_no_client_auth());
-        };
-
-        let chain = certificates("tls.cert.pem", certificate)?;
-        let text = self.secrets.reveal(key)?;
-        let key = PrivateKeyDer::from_pem_slice(text.expose().as_bytes())
-            .map_err(|_| pem("tls.key.pem", "found no private key"))?;
-        let what = |error: rustls::Error| Error::invalid(format!("options 'tls.cert.pem' and 'tls.key.pem': {error}"));
-        config.with_client_auth_cert(chain, key).map_err(what)
+        Ok(config)
     }
 
     /// Connects to a broker; `attempt` chooses the URL.
@@ -278,15 +254,14 @@ impl MqttDialler {
         clean: bool,
         is_unanswered: &mut bool,
     ) -> std::result::Result<BrokerLink, MqttConnectionError> {
-        let passing = |error: io::Error| MqttConnectionError::Passing(error.to_string());
         let missing = |error: Error| MqttConnectionError::Lasting(error.message);
         let config = if tls { Some(self.tls().map_err(missing)?) } else { None };
         let username = self.reveal(&self.connection.username).map_err(missing)?;
         let password = self.reveal(&self.connection.password).map_err(missing)?;
         let dialled = Instant::now();
-        let socket = TcpStream::connect((host, port)).await.map_err(passing)?;
+        let socket = TcpStream::connect((host, port)).await.map_err(classify_error)?;
         let handshake = dialled.elapsed();
-        socket.set_nodelay(true).map_err(passing)?;
+        socket.set_nodelay(true).map_err(classify_error)?;
 
         let mut stream: Box<dyn BrokerStream> = match config {
             Some(config) => encrypt(config, host, socket).await?,
@@ -307,8 +282,8 @@ impl MqttDialler {
 
         let greeted = Instant::now();
         *is_unanswered = true;
-        stream.write_all(&hello.write()).await.map_err(passing)?;
-        stream.flush().await.map_err(passing)?;
+        stream.write_all(&hello.write()).await.map_err(classify_error)?;
+        stream.flush().await.map_err(classify_error)?;
         let mut input = BytesMut::with_capacity(READ_BYTES);
 
         let ack = loop {
@@ -329,7 +304,7 @@ impl MqttDialler {
                 ));
             }
 
-            if stream.read_buf(&mut input).await.map_err(passing)? == 0 {
+            if stream.read_buf(&mut input).await.map_err(classify_error)? == 0 {
                 // Some brokers close the connection when they do not support the version, others when they do not
                 // accept the client id.
                 let why = match connection.version {
@@ -372,6 +347,7 @@ impl MqttDialler {
             keep_alive,
             heard,
             pings,
+            ping_count: 0,
         })
     }
 }
@@ -402,16 +378,14 @@ fn encrypt(
             MqttConnectionError::Lasting(format!("`{host}` is not a valid host name for TLS certificate verification"))
         })?;
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-        Ok(Box::new(connected.map_err(tls_error)?) as Box<dyn BrokerStream>)
+        Ok(Box::new(connected.map_err(classify_error)?) as Box<dyn BrokerStream>)
     })
 }
 
-fn tls_error(error: io::Error) -> MqttConnectionError {
-    let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    match cause {
-        Some(
-            rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_) | rustls::Error::PeerIncompatible(_),
-        ) => MqttConnectionError::Lasting(format!("TLS: {error}")),
-        _ => MqttConnectionError::Passing(format!("TLS: {error}")),
+/// With TLS 1.3, a broker refuses the client's certificate only after the handshake.
+fn classify_error(error: io::Error) -> MqttConnectionError {
+    match if Feature::Tls.is_built() { trust::describe_refusal(&error) } else { None } {
+        Some(refusal) => MqttConnectionError::Lasting(refusal),
+        None => MqttConnectionError::Passing(error.to_string()),
     }
 }

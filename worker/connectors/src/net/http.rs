@@ -2,11 +2,10 @@
 //! resolve names without that check), and limits on time and response size.
 
 use super::guard::AddressGuard;
-use super::trust;
+use super::trust::{self, ServerCheck};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
-use ef_store::tls;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Certificate, Client, Response, StatusCode, Url, redirect};
+use reqwest::{Client, Response, StatusCode, Url, redirect};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +20,10 @@ pub fn client(
     ca: Option<&str>,
     table: &str,
 ) -> Result<Client> {
-    tls::install_crypto_provider();
-    let mut client = Client::builder()
+    let tls = trust::build_client_config(ca, ServerCheck::ListedNames)
+        .map_err(|error| error.with_message(format!("table `{table}`: {}", error.message)))?;
+    let client = Client::builder()
+        .tls_backend_preconfigured(tls)
         .redirect(redirect::Policy::none())
         .no_proxy()
         .referer(false)
@@ -32,13 +33,6 @@ pub fn client(
         .connect_timeout(connect)
         .timeout(request)
         .dns_resolver(Arc::new(GuardedResolver(guard)));
-
-    if let Some(pem) = ca {
-        let wrong = |what| Error::invalid(format!("table `{table}`: option 'tls.ca.pem': {what}, expected PEM text"));
-        client = client.tls_backend_preconfigured(trust::client_config(pem).map_err(wrong)?);
-    } else {
-        client = client.tls_certs_only(tls::load_system_roots().iter().flat_map(|root| Certificate::from_der(root)));
-    }
     client.build().unavailable(|| format!("table `{table}`: cannot create an HTTP client"))
 }
 
@@ -114,7 +108,8 @@ pub fn failed(error: reqwest::Error) -> Error {
     let error = error.without_url();
     let code =
         if chain(&error).any(|cause| cause.is::<Denied>()) { ErrorCode::Invalid } else { ErrorCode::Unavailable };
-    Error::new(code, chain(&error).map(|cause| cause.to_string()).collect::<Vec<_>>().join(": "))
+    let list_causes = || chain(&error).map(|cause| cause.to_string()).collect::<Vec<_>>().join(": ");
+    Error::new(code, trust::describe_refusal(&error).unwrap_or_else(list_causes))
 }
 
 fn chain<'a>(

@@ -1,5 +1,6 @@
 //! Shared code of connectors that connect to servers: `guard` decides which addresses are allowed, `http` and `redis`
-//! open the connections, `backoff` and `retry` decide when to retry, and `mask` keeps secrets out of messages.
+//! open the connections, `trust` verifies TLS servers, `backoff` and `retry` decide when to retry, and `mask` keeps secrets out
+//! of messages.
 
 #[cfg(any(
     feature = "redis",
@@ -30,5 +31,5 @@ pub(super) mod redis;
 pub(super) mod request;
 #[cfg(any(feature = "redis", feature = "http", feature = "schema-registry"))]
 pub(super) mod retry;
-#[cfg(any(feature = "http", feature = "schema-registry"))]
-mod trust;
+#[cfg(any(feature = "http", feature = "mqtt", feature = "schema-registry", feature = "vision"))]
+pub(super) mod trust;

@@ -1,82 +1,136 @@
-//! Verifies web services by the certificates in `'tls.ca.pem'`. These are CA certificates, or the service's own
-//! self-signed one, as `openssl req -x509` makes it.
+//! The TLS configuration of connectors: which servers they trust, how they present a certificate, and what they report about a
+//! refused one.
+//!
+//! Servers on a plant's network have certificates that users made with `openssl`. So beyond the rules of the web, `'tls.ca.pem'`
+//! may have the server's own certificate, or the issuer of one with X.509 version 1, and a common name may be the host's name.
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+mod certificate;
+mod verifier;
+
+#[cfg(feature = "postgres")]
+pub use certificate::CertificateFields;
+
+use crate::error::{Error, ErrorContext, Result};
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{AlertDescription, CertificateError, ClientConfig};
 use std::sync::Arc;
+use verifier::ServerVerifier;
 
-/// The TLS configuration that trusts only the certificates in `pem`. Err: what is wrong with them.
-pub fn client_config(pem: &str) -> Result<ClientConfig, String> {
-    let given: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let given = given.ok().filter(|given| !given.is_empty()).ok_or("found no certificate")?;
-    let mut roots = RootCertStore::empty();
-    given.iter().try_for_each(|certificate| roots.add(certificate.clone())).map_err(|error| error.to_string())?;
+/// What a server's certificate must prove. Without `'tls.ca.pem'`, the host's name is always checked, because anyone with a
+/// domain gets a certificate from the system's roots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(
+    not(all(feature = "postgres", feature = "vision")),
+    allow(dead_code, reason = "each connector needs only some")
+)]
+pub enum ServerCheck {
+    /// Its issuer and its name.
+    Name,
+    /// The same, but one that is itself in `'tls.ca.pem'` need not list any alternative names.
+    ListedNames,
+    /// The same, but one that is itself in `'tls.ca.pem'` may have any names, as a device's from the factory has.
+    NameUnlessGiven,
+    /// Its issuer only.
+    Issuer,
+    /// Nothing: the connection is only encrypted.
+    Nothing,
+}
+
+/// `ca`: the text of `'tls.ca.pem'`, which replaces the system's root certificates.
+pub fn build_client_config(ca: Option<&str>, check: ServerCheck) -> Result<ClientConfig> {
+    let given = ca.map(|pem| parse_certificates("tls.ca.pem", pem)).transpose()?;
     let provider = Arc::new(ef_store::tls::create_crypto_provider());
-    let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
-    let verifier = GivenCertificates { given, chains: chains.map_err(|error| error.to_string())? };
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| error.to_string())?;
-    Ok(config.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
+    let verifier = ServerVerifier::new(given.unwrap_or_default(), check, provider.signature_verification_algorithms);
+    let verifier = verifier.map_err(|error| describe_bad_pem("tls.ca.pem", &error.to_string()))?;
+
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.internal(|| "TLS".into())?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 
-/// Accepts a server whose certificate is issued by one of the given certificates, or is one of them.
-#[derive(Debug)]
-struct GivenCertificates {
-    given: Vec<CertificateDer<'static>>,
-    chains: Arc<WebPkiServerVerifier>,
+/// Lets the client present the certificates of `'tls.cert.pem'`. They may have any version, because only the server judges them.
+#[cfg(feature = "mqtt")]
+pub fn add_client_certificate(config: &mut ClientConfig, chain_pem: &str, key_pem: &str) -> Result<()> {
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+    let chain = parse_certificates("tls.cert.pem", chain_pem)?;
+    let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
+        .map_err(|_| describe_bad_pem("tls.key.pem", "found no private key without a passphrase"))?;
+    let key = config.crypto_provider().key_provider.load_private_key(key).map_err(|_| {
+        Error::invalid(
+            "option 'tls.key.pem': expected RSA with at least 2048 bits, ECDSA with P-256 or P-384, or Ed25519",
+        )
+    })?;
+
+    let fields = certificate::CertificateFields::parse(&chain[0]);
+    let fields = fields.ok_or_else(|| describe_bad_pem("tls.cert.pem", "the certificate is malformed"))?;
+    if key.public_key().is_some_and(|public_key| public_key.as_ref() != fields.public_key) {
+        return Err(Error::invalid(
+            "option 'tls.key.pem': expected the key of the first certificate in 'tls.cert.pem'",
+        ));
+    }
+
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+    Ok(())
 }
 
-impl ServerCertVerifier for GivenCertificates {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        host: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        use CertificateError::{Expired, ExpiredContext, NotValidForNameContext, NotValidYet, NotValidYetContext};
-        let verified = self.chains.verify_server_cert(certificate, intermediates, host, ocsp, now);
-        // The validity period is checked first, so no other error hides it.
-        let is_out_of_date = matches!(
-            verified,
-            Err(Error::InvalidCertificate(Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }))
-        );
-        if is_out_of_date || !self.given.iter().any(|given| given.as_ref() == certificate.as_ref()) {
-            return verified;
+fn parse_certificates(option: &str, pem: &str) -> Result<Vec<CertificateDer<'static>>> {
+    let found: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| describe_bad_pem(option, "found no certificate"))
+}
+
+fn describe_bad_pem(option: &str, what: &str) -> Error {
+    Error::invalid(format!("option '{option}': {what}, expected PEM text"))
+}
+
+/// Describes why either side has refused a handshake, with the remedy. None: the error has another cause.
+pub fn describe_refusal(mut error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    use AlertDescription::{BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown, UnknownCA};
+
+    let refusal = loop {
+        if let Some(refusal) = error.downcast_ref::<rustls::Error>() {
+            break refusal;
         }
+        // The source of an I/O error skips the error that it wraps.
+        error = match error.downcast_ref::<std::io::Error>() {
+            Some(wrapper) => wrapper.get_ref()?,
+            None => error.source()?,
+        };
+    };
 
-        // A given certificate needs no chain. If it lists no names, it identifies the server by itself.
-        match verify_server_name(&ParsedCertificate::try_from(certificate)?, host) {
-            Err(Error::InvalidCertificate(NotValidForNameContext { presented, .. })) if presented.is_empty() => {}
-            named => named?,
+    Some(match refusal {
+        rustls::Error::InvalidCertificate(cause) => {
+            format!("the server's certificate is refused: {}", describe_certificate_error(cause))
         }
-        Ok(ServerCertVerified::assertion())
-    }
+        rustls::Error::AlertReceived(
+            alert @ (BadCertificate | CertificateExpired | CertificateRequired | CertificateUnknown | UnknownCA),
+        ) => format!("the server needs a valid client certificate from a CA that it trusts ({alert:?})"),
+        rustls::Error::AlertReceived(_) | rustls::Error::PeerIncompatible(_) => format!(
+            "the TLS handshake has failed ({refusal}); the server must offer TLS 1.3, or 1.2 with ECDHE, and may need a \
+             client certificate"
+        ),
+        _ => return None,
+    })
+}
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
-    }
+fn describe_certificate_error(error: &CertificateError) -> String {
+    use CertificateError as Cause;
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+    match error {
+        Cause::Expired | Cause::ExpiredContext { .. } => "it has expired; renew it, or correct this machine's clock".into(),
+        Cause::NotValidYet | Cause::NotValidYetContext { .. } => {
+            "it is not valid yet; correct the clock of this machine or of the issuer".into()
+        }
+        Cause::NotValidForName | Cause::NotValidForNameContext { .. } => {
+            format!("{error}; connect by a name that it has, or add this one to its subjectAltName")
+        }
+        Cause::UnknownIssuer | Cause::Other(_) => {
+            "it is not trusted; put its issuer's certificate, or the certificate itself, in 'tls.ca.pem' or SSL_CERT_FILE".into()
+        }
+        Cause::BadSignature => {
+            "its signature is wrong or too weak; put its issuer's certificate in 'tls.ca.pem', and use keys of 2048 bits or more".into()
+        }
+        _ => format!("{error}; issue it again for a TLS server, with SHA-256 and a key of RSA 2048, P-256 or P-384"),
     }
 }

@@ -1,6 +1,6 @@
 //! Opens tables in PostgreSQL. Each subtask has one connection, on its own thread.
 //!
-//! `dial` opens connections (`tls`, `certificate`), `session` runs transactions on them, and `refusal` classifies the
+//! `dial` opens connections (`tls`), `session` runs transactions on them, and `refusal` classifies the
 //! server's errors. `catalog` describes a table, and `types` decides whether the declared columns fit it.
 //!
 //! Values are transferred as text in both directions, so that PostgreSQL's own types parse and print them: rows are
@@ -12,7 +12,6 @@
 
 mod batch;
 mod catalog;
-mod certificate;
 mod dial;
 mod fence;
 mod lookup;
