@@ -79,7 +79,7 @@ counters! {
     FlatImages, "flat_images", Count, Notice, "Images with almost no contrast; for 16-bit images, set 'image.range' or use IMAGE_RANGE.";
     AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to advance event time.";
     TimeJumps, "time_jumps", Count, Notice, "Values of sensors that were not carried across a jump of event time by years.";
-    Duplicates, "duplicates", Rows, Notice, "Messages skipped as duplicates of an earlier key, and rows that a restored site sent again.";
+    Duplicates, "duplicates", Rows, Notice, "Messages skipped as duplicates of an earlier one, and rows that a restored site sent again.";
     Tombstones, "tombstones", Rows, Notice, "Messages without a value, which produce no rows.";
     ConnectionErrors, "connection_errors", Count, Notice, "Errors that sources recovered from.";
     CommitFailures, "commit_failures", Count, Notice, "Checkpoints whose offsets could not be committed to a Kafka group.";

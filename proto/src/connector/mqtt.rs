@@ -48,7 +48,11 @@ pub struct MqttSourceOptions {
     pub connection: MqttConnectionOptions,
     /// `'topic'`: the MQTT topic filters to subscribe to, omitting any whose topics another filter already matches.
     pub filters: Vec<String>,
+    /// `'qos'`: the QoS that the broker must grant.
     pub qos: u8,
+    /// `'qos'` is not set, so the source subscribes with the highest QoS that the broker grants.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefers_qos_2: bool,
     /// `'shared.group'`: the MQTT shared subscription through which the subtasks share the messages. `None`: only the
     /// first subtask subscribes.
     pub group: Option<String>,

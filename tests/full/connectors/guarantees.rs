@@ -9,8 +9,8 @@ const WEAK_PATHS: &str = "
     weakest link: sink `alarms` (QoS 0)
     to strengthen it: set `'qos' = '1'`
   readings -> archive: at-least-once
-    weakest link: source `readings` (QoS 1, the default)
-    to strengthen it: set `'mqtt.dedup.key'`, or publish and subscribe with `'qos' = '2'`
+    weakest link: source `readings` (the broker or a publisher may use QoS 1)
+    to strengthen it: publish with QoS 2 and require it with `'qos' = '2'`, or set `'mqtt.dedup.key'`
 ";
 
 const STRENGTHENED_PATHS: &str = "

@@ -3,6 +3,8 @@
 
 mod bad_messages;
 mod broadcast_rules;
+mod certificates;
+mod outages;
 pub mod publisher;
 mod rejected_rows;
 mod sessions;
@@ -243,7 +245,7 @@ fn tls_broker_is_trusted_only_by_its_certificate() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let done = EfctlRun::sql(work.path(), &job(&url, ", 'topic' = 'a'")).done();
     assert_eq!(done.code, Some(1), "{}", done.stderr);
-    assert!(done.stderr.contains("invalid peer certificate"), "{}", done.stderr);
+    assert!(done.stderr.contains("the server's certificate is refused: it is not trusted"), "{}", done.stderr);
     let authority = broker.certificates().expect("it has TLS").authority();
     let pem = std::fs::read_to_string(authority).expect("readable");
     let sql = job(&url, ", 'topic' = 'a', 'tls.ca.pem' = '${secret:ca}'");

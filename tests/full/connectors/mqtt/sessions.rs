@@ -57,8 +57,7 @@ fn non_resumable_job_keeps_no_share_of_the_messages() {
 
 #[test]
 fn group_reads_a_retained_message_once() {
-    // After a restart, only MQTT 5 can ask the broker not to send the retained messages again.
-    for (version, qos, starts) in [("5", 1, 2), ("5", 2, 2), ("3.1.1", 1, 1)] {
+    for (version, qos) in [("5", 1), ("5", 2), ("3.1.1", 1)] {
         let broker = start_broker(MosquittoOptions::default());
         let work = tempfile::tempdir().expect("a temporary directory");
         let connect = || broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
@@ -67,7 +66,7 @@ fn group_reads_a_retained_message_once() {
             format!(", 'topic' = 'sensors/#', 'shared.group' = 'g', 'protocol.version' = '{version}', 'qos' = '{qos}'");
         let sql = job(&url(&broker), &options);
 
-        for run in 1..=starts {
+        for run in 1..=2 {
             let running = start(work.path(), &sql, &["-p", "3"]);
             assert!(subscribed(&broker, 3 * run), "{}", errors(work.path()));
 
@@ -85,30 +84,23 @@ fn group_reads_a_retained_message_once() {
 }
 
 #[test]
-fn restart_with_mqtt_3_warns_of_retained_messages_and_can_filter_them() {
+fn retained_message_is_read_once_across_restarts_with_mqtt_3() {
     let broker = start_broker(MosquittoOptions::default());
     let work = tempfile::tempdir().expect("a temporary directory");
     let connect = || broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
     connect().retain("sensors/retained", r#"{"id":0}"#).expect("it is taken");
-    let sql = format!(
-        "CREATE TABLE message (id BIGINT, `retain` BOOLEAN METADATA) WITH ('connector' = 'mqtt', 'url' = '{}',
-             'format' = 'json', 'topic' = 'sensors/#', 'protocol.version' = '3.1.1');
-         CREATE TABLE seen (id BIGINT) WITH ('connector' = 'print');
-         INSERT INTO seen SELECT id FROM message WHERE NOT `retain`;",
-        url(&broker)
-    );
+    let sql = job(&url(&broker), ", 'topic' = 'sensors/#', 'protocol.version' = '3.1.1'");
 
-    for run in 1..=2 {
-        let mut running = start(work.path(), &sql, &[]);
+    for (run, signal) in (1..).zip([libc::SIGKILL, libc::SIGINT, libc::SIGINT]) {
+        let running = start(work.path(), &sql, &[]);
         assert!(subscribed(&broker, run), "{}", errors(work.path()));
-        connect().publish("sensors/a", &[br#"{"id":7}"#.to_vec()]).expect("it is taken");
-        running.until(|| printed(work.path()) > 0).expect("the live message arrives");
+        connect().publish_once("sensors/a", &format!(r#"{{"id":{run}}}"#)).expect("it is taken");
+        assert!(wait_for(work.path(), run + 1), "{}", errors(work.path()));
 
-        running.signal(libc::SIGINT);
-        let done = running.wait().expect("it stops");
-        assert_eq!(printed(work.path()), 1, "run {run}");
-        assert_eq!(done.stderr.contains("sends its retained messages again"), run == 2, "{}", done.stderr);
+        running.signal(signal);
+        running.wait().expect("it ends");
     }
+    assert_eq!(ids(work.path()), BTreeMap::from([(0, 1), (1, 1), (2, 1), (3, 1)]));
 }
 
 #[test]

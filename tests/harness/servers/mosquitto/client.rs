@@ -81,14 +81,20 @@ impl TestMqttSession {
 
     /// Publishes with QoS 1, and waits until the broker has acknowledged all messages.
     pub fn publish(&mut self, topic: &str, payloads: &[Vec<u8>]) -> Result<()> {
+        self.publish_with_qos(1, topic, payloads)
+    }
+
+    /// The same with QoS 1 or 2.
+    pub fn publish_with_qos(&mut self, qos: u8, topic: &str, payloads: &[Vec<u8>]) -> Result<()> {
+        let qos = if qos == 2 { QoS::ExactlyOnce } else { QoS::AtLeastOnce };
         let (mut queued, mut acknowledged) = (0, 0);
         while acknowledged < payloads.len() {
             while queued < payloads.len() && queued - acknowledged < QUEUED_MAX {
-                self.client.try_publish(topic, QoS::AtLeastOnce, false, payloads[queued].clone())?;
+                self.client.try_publish(topic, qos, false, payloads[queued].clone())?;
                 queued += 1;
             }
             let event = self.next().with_context(|| format!("{acknowledged} of {} came", payloads.len()))?;
-            acknowledged += usize::from(matches!(event, Event::Incoming(Packet::PubAck(_))));
+            acknowledged += usize::from(matches!(event, Event::Incoming(Packet::PubAck(_) | Packet::PubComp(_))));
         }
         Ok(())
     }

@@ -27,7 +27,14 @@ pub struct TestMqttSubscriber(Receiver<ReceivedMqttMessage>);
 impl MosquittoServer {
     /// Subscribes with QoS 1, and waits for the broker's confirmation.
     pub fn listen(&self, filter: &str) -> Result<TestMqttSubscriber> {
-        let mut options = MqttOptions::new("listener", "127.0.0.1", self.port());
+        TestMqttSubscriber::open(self.port(), filter)
+    }
+}
+
+impl TestMqttSubscriber {
+    /// Like [`MosquittoServer::listen`], for any broker on 127.0.0.1.
+    pub fn open(port: u16, filter: &str) -> Result<TestMqttSubscriber> {
+        let mut options = MqttOptions::new("listener", "127.0.0.1", port);
         options.set_keep_alive(KEEP_ALIVE);
         let (client, mut connection) = Client::new(options, 1);
         client.try_subscribe(filter, QoS::AtLeastOnce)?;

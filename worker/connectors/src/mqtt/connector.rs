@@ -15,12 +15,14 @@ use std::collections::BTreeMap;
 /// The session expiry after which the broker forgets a preview that was killed.
 const PREVIEW_SESSION_MS: u64 = 60_000;
 
-const QOS_1: Guarantee = Guarantee::source(SinkGuarantee::AtLeastOnce, "QoS 1, the default")
-    .with_remedy("set `'mqtt.dedup.key'`, or publish and subscribe with `'qos' = '2'`");
+const QOS_1: Guarantee = Guarantee::source(SinkGuarantee::AtLeastOnce, "the broker or a publisher may use QoS 1")
+    .with_remedy("publish with QoS 2 and require it with `'qos' = '2'`, or set `'mqtt.dedup.key'`");
 const DEDUPLICATED: Guarantee =
     Guarantee::source(SinkGuarantee::ExactlyOnce, "QoS 1 with `'mqtt.dedup.key'`, within the limits of deduplication");
-const QOS_2: Guarantee =
-    Guarantee::source(SinkGuarantee::ExactlyOnce, "QoS 2, if publishers use it too and the broker keeps the session");
+const QOS_2: Guarantee = Guarantee::source(
+    SinkGuarantee::ExactlyOnce,
+    "`'qos' = '2'`, if publishers use it too and the broker keeps the session",
+);
 const SHARED: Guarantee = Guarantee::source(
     SinkGuarantee::AtLeastOnce,
     "`'shared.group'` with QoS 1: each subtask deduplicates only its own messages",

@@ -11,12 +11,15 @@
 //! store was older than this client's state. So that this holds across a crash, the release is recorded too, and is
 //! durable before it is answered.
 //!
+//! [`RecentDeliveries`] recognises the duplicates of QoS 1.
+//!
 //! When the broker has lost the session, its ids become meaningless. That is recorded, and the client does not
 //! subscribe before the record is durable ([`AckTracker::hold`]); otherwise a crash would restore the old ids beside new
 //! messages.
 
 use super::log::record::UnreleasedPacketIds;
 use super::packet::AckPacketType;
+use super::redelivery::RecentDeliveries;
 use std::collections::VecDeque;
 
 /// More outstanding acknowledgements than this indicate a broker error: there are only 65535 packet ids.
@@ -62,6 +65,7 @@ pub enum Action {
 pub struct AckTracker {
     next: u64,
     outstanding: UnreleasedPacketIds,
+    pub recent: RecentDeliveries,
     /// Pending acknowledgements, each with the record that must be durable first.
     owed: VecDeque<(u64, AckPacketType, u16)>,
     /// The log position that must become durable so that the loss of the broker session is recorded. None: no such
@@ -107,6 +111,14 @@ impl AckTracker {
             self.owed.push_back((self.next, AckPacketType::Pubrec, pkid));
             return Action::Known;
         }
+        if qos == 1 && self.recent.check_repeat(pkid, fingerprint, dup) {
+            self.owe(qos, pkid);
+            return Action::Known;
+        }
+
+        if qos > 0 {
+            self.recent.record_message(self.next, qos, pkid, fingerprint);
+        }
         self.next += 1;
         self.owe(qos, pkid);
         Action::Record
@@ -118,7 +130,10 @@ impl AckTracker {
     pub fn owe(&mut self, qos: u8, pkid: u16) {
         match qos {
             0 => {}
-            1 => self.owed.push_back((self.next, AckPacketType::Puback, pkid)),
+            1 => {
+                self.recent.record_delivery(pkid);
+                self.owed.push_back((self.next, AckPacketType::Puback, pkid));
+            }
             _ => self.owed.push_back((self.next, AckPacketType::Pubrec, pkid)),
         }
     }
@@ -135,14 +150,21 @@ impl AckTracker {
                 self.owed.push_back((self.next, AckPacketType::Pubcomp, pkid));
                 vec![]
             }
-            Event::Connected { session } if (!session || self.stale) && !self.outstanding.is_empty() => {
-                self.outstanding.clear();
-                self.stale = false;
+            Event::Connected { session } => {
+                let has_ids = !self.outstanding.is_empty() || !self.recent.is_empty();
+                let is_unrecorded = std::mem::take(&mut self.stale);
+                if is_unrecorded || !session {
+                    self.outstanding.clear();
+                    self.recent = RecentDeliveries::default();
+                }
+                if !is_unrecorded && (session || !has_ids) {
+                    return vec![];
+                }
+
                 self.next += 1;
                 self.unsettled = Some(self.next);
                 vec![Action::RecordSessionLost]
             }
-            Event::Connected { .. } => vec![],
             Event::Disconnected => {
                 self.owed.clear();
                 vec![]
@@ -150,11 +172,19 @@ impl AckTracker {
             Event::Durable(end) => {
                 self.unsettled = self.unsettled.filter(|needs| *needs > end);
                 let due = self.owed.iter().take_while(|(needs, ..)| *needs <= end).count();
-                self.owed.drain(..due).map(|(_, ack, pkid)| Action::Send(ack, pkid)).collect()
+                let send = |(needs, ack, pkid)| {
+                    if ack == AckPacketType::Puback {
+                        self.recent.record_acknowledgement(needs);
+                    }
+                    Action::Send(ack, pkid)
+                };
+                self.owed.drain(..due).map(send).collect()
             }
             Event::Rewound { next, outstanding } => {
                 let stale = self.unsettled.is_some() || self.stale;
-                *self = AckTracker { stale, ..AckTracker::new(next, outstanding) };
+                let mut recent = std::mem::take(&mut self.recent);
+                recent.forget_from(next);
+                *self = AckTracker { stale, recent, ..AckTracker::new(next, outstanding) };
                 vec![]
             }
         }
@@ -249,12 +279,7 @@ mod tests {
             assert_eq!(inbox.publish(2, 7, dup, 78), Action::Known);
         }
         let mut inbox = AckTracker::new(0, UnreleasedPacketIds::from([(7, 0), (8, 0)]));
-        assert_eq!(
-            inbox.publish(2, 7, true, 77),
-            Action::Known,
-            "The client id of a broker session: the table's, that of the restored session, or a new one. It is \
-         unique among subtasks. `directory`: the log's directory."
-        );
+        assert_eq!(inbox.publish(2, 7, true, 77), Action::Known, "without a fingerprint, the flag decides");
         assert_eq!(inbox.publish(2, 8, false, 77), Action::Record);
     }
 

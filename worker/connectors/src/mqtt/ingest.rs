@@ -8,14 +8,17 @@
 mod grouping;
 mod handshake;
 mod pooled;
+mod probe;
 mod read_pause;
 mod receive;
+mod subscribe;
 
+use super::backlog::SessionBacklog;
 use super::executor::ConnectionExecutor;
 use super::inbox::{AckTracker, Action, Event};
 use super::link::{BrokerLink, MqttConnectionError, MqttDialler, at};
 use super::log::IngestLog;
-use super::log::record::{IngestChunk, UnreleasedPacketIds};
+use super::log::record::IngestChunk;
 use super::packet;
 use super::shared::{BufferedChunk, SessionFanOut, SharedSlotState};
 use super::sync_group::SyncGroup;
@@ -40,6 +43,7 @@ use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use subscribe::PendingSubscription;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::time::Instant;
 
@@ -54,10 +58,8 @@ const GOOD_MS: i64 = 10_000;
 /// Number of payload bytes that are kept of a message that exceeds the size limit.
 const CUT_BYTES: usize = 4_096;
 
-const SUBSCRIBE_ID: u16 = 1;
-const UNSUBSCRIBE_ID: u16 = 2;
-/// Packet id of the first filter, if each filter has its own SUBSCRIBE.
-const FILTER_ID: u16 = 3;
+/// Packet id of the first UNSUBSCRIBE. Those of the SUBSCRIBE packets begin at 1.
+const UNSUBSCRIBE_ID: u16 = 1 << 15;
 /// Packet id of the SUBSCRIBE for a job that joins a shared session.
 const RETAINED_ID: u16 = u16::MAX;
 
@@ -78,7 +80,11 @@ pub struct MqttSubscription {
     pub old_filters: Vec<String>,
     /// The topic filters that were added by the last change of the job's SQL.
     pub new_filters: Vec<String>,
+    /// The topic filters that the session had at the restored checkpoint.
+    pub known_filters: Vec<String>,
+    /// The QoS that the broker must grant.
     pub qos: u8,
+    pub prefers_qos_2: bool,
     /// The longest pause between two reads of the connection.
     pub pause_max: Duration,
     /// `'ingest.log.sync-interval'`.
@@ -113,18 +119,20 @@ pub struct MqttIngest {
 
 impl MqttIngest {
     /// `log`: the on-disk message log and its disk budget, if messages are acknowledged once they are stored there.
-    /// Without a log, messages are numbered from `next` on, and `outstanding` has the checkpoint's unreleased QoS 2
-    /// packet ids.
+    /// `inbox` has the number of the next record and the session's packet ids, from the log or else from the checkpoint.
     pub fn start(
         name: &str,
         dialler: MqttDialler,
-        subscription: MqttSubscription,
+        mut subscription: MqttSubscription,
         (acks, log): (IngestAckMode, Option<(IngestLog<JournalDirectory>, DiskBudget)>),
-        (next, outstanding): (u64, UnreleasedPacketIds),
+        inbox: AckTracker,
         clock: SharedClock,
         stall_reasons: &StallReasons,
     ) -> Result<MqttIngest> {
+        let next = inbox.next();
+        let had_session = next > 0 || !subscription.known_filters.is_empty();
         let shared = SharedSlotState::new(next);
+        lock(&shared.status).filters = std::mem::take(&mut subscription.known_filters);
         if CLUSTER && let Some(fan_out) = &subscription.fan_out {
             let _ = shared.fan_out.set(fan_out.clone());
         }
@@ -155,7 +163,7 @@ impl MqttIngest {
             reports,
             writing: false,
             durable: next,
-            inbox: AckTracker::new(next, outstanding),
+            inbox,
             chunk: IngestChunk::new(next, 0),
             group: interval_ms.map(|interval_ms| SyncGroup::new(interval_ms, window.into())),
             published: (next, CHUNK_HEAD),
@@ -166,11 +174,14 @@ impl MqttIngest {
             awaits_retained_suback: false,
             clock,
             filter_ids: Vec::new(),
-            answered: 0,
-            logged_expiry: None,
+            pending: PendingSubscription::default(),
+            unanswered_subscriptions: 0,
+            backlog: SessionBacklog::default(),
+            ping_responses: 0,
+            is_probing: false,
+            had_session,
             welcome: false,
             session_has_filters: false,
-            may_repeat_retained: false,
             sheds: false,
             shares_thread: executor.shared_runtime().is_some(),
         };
@@ -247,16 +258,20 @@ struct Connection {
     clock: SharedClock,
     /// The subscription identifier of each filter; empty if none are used.
     filter_ids: Vec<u32>,
-    /// Number of filters that the broker has accepted on this connection.
-    answered: usize,
-    /// The broker's session expiry in seconds, once it was logged.
-    logged_expiry: Option<u32>,
+    pending: PendingSubscription,
+    /// Number of consecutive connections whose SUBSCRIBE was not answered.
+    unanswered_subscriptions: u8,
+    backlog: SessionBacklog,
+    /// Number of answered pings on this connection.
+    ping_responses: u64,
+    /// The next response to a ping shows that the broker has handled all packets before it.
+    is_probing: bool,
+    /// The broker should have a session with this client's subscriptions.
+    had_session: bool,
     /// The broker has accepted the client and its filters at least once.
     welcome: bool,
     /// The broker's current session is known to have all filters.
     session_has_filters: bool,
-    /// A resumed 3.1.1 session has subscribed again, and no retained message has arrived since.
-    may_repeat_retained: bool,
     /// The topic filters from the job's previous SQL are still to be unsubscribed on this connection.
     sheds: bool,
     /// Other connections run on the same thread, so this one must not block or occupy it.
@@ -291,7 +306,9 @@ impl Connection {
             };
 
             // The lost CONNACK may have announced a new session, which the next one would report as resumed.
-            self.session_has_filters &= !is_connect_unanswered;
+            if is_connect_unanswered {
+                self.forget_filters();
+            }
 
             let link_error = match dialled {
                 Err(link_error) => link_error,
@@ -358,12 +375,12 @@ impl Connection {
     /// Receives until the connection fails. Ok: the source has stopped this session.
     async fn serve(&mut self, mut link: BrokerLink) -> std::result::Result<(), MqttConnectionError> {
         self.skip = 0;
-        let mut subscribe = self.greet(&link.ack);
+        self.greet(&link.ack)?;
         let mut leave_by = None;
 
         // Pausing between reads is disabled if messages stay unacknowledged until a checkpoint or a PUBREL: they fill
         // the broker's in-flight window, so a pause could throttle it unnoticed.
-        let pauses = self.acks != IngestAckMode::Checkpoint && self.subscription.qos < 2;
+        let pauses = self.acks != IngestAckMode::Checkpoint;
         let mut rest = ReadPauseTimer::new(link.round_trip, pauses.then_some(self.subscription.pause_max));
 
         loop {
@@ -372,6 +389,10 @@ impl Connection {
             // Read everything that has arrived in one round: TLS and the read buffer return it in pieces.
             while self.is_open() && !rest.is_on() && link.read_ready().await.map_err(|why| self.lost(&why))? {
                 self.parse(&mut link.input)?;
+            }
+
+            if !self.inbox.outstanding().is_empty() {
+                rest.disable();
             }
 
             self.shared.subscribed.set(self.welcome);
@@ -385,15 +406,20 @@ impl Connection {
 
             // Acknowledge even if no new record was stored: an acknowledgement that was lost may have to be resent.
             self.acknowledge(self.safe(), &mut link.out);
-            if !self.inbox.hold() {
-                link.out.extend(subscribe.take().into_iter().flatten());
+            let may_subscribe = !self.inbox.hold();
+            if may_subscribe {
+                self.send_subscriptions(&mut link.out);
+            } else if self.acks == IngestAckMode::Checkpoint {
+                self.request_checkpoint();
             }
+            self.store_filters();
+            self.send_probe(&mut link);
 
-            if CLUSTER && subscribe.is_none() {
+            if CLUSTER && may_subscribe {
                 self.send_retained_request(&mut link.out);
             }
             self.shed_old_filters(&mut link.out);
-            if ef_proto::features::Feature::Telemetry.is_built() && subscribe.is_none() {
+            if ef_proto::features::Feature::Telemetry.is_built() && may_subscribe {
                 self.send_requests(&mut link.out);
             }
 
@@ -437,6 +463,11 @@ impl Connection {
                 () = std::future::ready(()), if open && bytes >= CHUNK_BYTES => {}
             }
         }
+    }
+
+    fn request_checkpoint(&self) {
+        self.shared.needs_checkpoint.set(true);
+        self.shared.wake_task();
     }
 
     fn send_requests(&self, out: &mut Vec<u8>) {
@@ -536,7 +567,7 @@ impl Connection {
             if let Action::Send(ack, pkid) = action {
                 packet::ack(ack, pkid, out);
                 if let Some(group) = &mut self.group {
-                    group.record_acknowledgement(pkid, lock(&self.clock)());
+                    group.record_acknowledgement(lock(&self.clock)());
                 }
             }
         }
@@ -564,7 +595,6 @@ impl Connection {
                 self.shared.lost.fetch_add(lost, Ordering::Relaxed);
                 self.chunk = IngestChunk::new(next, 0);
                 self.published = (next, CHUNK_HEAD);
-                self.group.iter_mut().for_each(SyncGroup::forget_deliveries);
 
                 if self.shared.end() > next {
                     // The task has rows that the log has lost, and their numbers would be used again.

@@ -3,13 +3,17 @@
 //! MQTT cannot replay: once a message is acknowledged, only this client has it. So the source acknowledges only what is
 //! durable, by default in the ingest log on the worker's disk (`'ack' = 'log'`), or in a completed checkpoint
 //! (`'checkpoint'`). No acknowledged message is lost. A crash between storing and acknowledging makes the broker
-//! resend: QoS 2 messages are recognised by their packet ids and content, and QoS 1 messages by `'mqtt.dedup.key'`,
-//! without which they are read at least once. With a shared group keys are compared per subtask, so a message that the
-//! broker gives to another subtask after a session has ended is not recognised. A job that cannot be resumed
+//! resend. QoS 2 messages are recognised by their packet ids and content. So are QoS 1 messages, unless the broker may have
+//! reused the id (`redelivery`); `'mqtt.dedup.key'` recognises the rest. With a shared group keys are compared per subtask, so a
+//! message that the broker gives to another subtask after a session has ended is not recognised. A job that cannot be resumed
 //! acknowledges messages on arrival.
 //!
 //! The sink is at-least-once: a checkpoint completes when the broker has accepted everything that was written before it.
 
+#[cfg(feature = "mqtt")]
+mod backlog;
+#[cfg(feature = "mqtt")]
+mod bad_message_file;
 mod connector;
 #[cfg(feature = "mqtt")]
 mod dedup;
@@ -52,6 +56,8 @@ mod publisher;
 #[cfg(feature = "mqtt")]
 mod reason;
 #[cfg(feature = "mqtt")]
+mod redelivery;
+#[cfg(feature = "mqtt")]
 mod retained;
 #[cfg(feature = "mqtt")]
 pub mod rules;
@@ -74,6 +80,8 @@ mod tests;
 mod topic_keys;
 #[cfg(feature = "mqtt")]
 mod undecodable;
+#[cfg(feature = "mqtt")]
+mod warnings;
 #[cfg(feature = "mqtt")]
 mod writer;
 #[cfg(feature = "mqtt")]

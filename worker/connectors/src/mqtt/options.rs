@@ -41,8 +41,11 @@ const TOPIC: OptionSpec = OptionSpec::new(
     "The topic filters of a source, or the topic of a sink, in which {column} stands for a column's value.",
 )
 .required();
-const QOS: OptionSpec =
-    OptionSpec::new("qos", "'0', '1' or '2'", "Quality of service, for reading and writing.").or("1");
+const QOS: OptionSpec = OptionSpec::new(
+    "qos",
+    "'0', '1' or '2'",
+    "Quality of service, which the broker must grant. If unset, a source takes 2 where it is granted and else 1, and a sink uses 1.",
+);
 const VERSION: OptionSpec = OptionSpec::new("protocol.version", "'5' or '3.1.1'", "Version of MQTT.").or("5");
 const CLIENT_ID: OptionSpec = OptionSpec::new(
     "client.id",
@@ -238,7 +241,7 @@ pub(super) fn metadata_refused(key: &str, field: &Field) -> Option<&'static str>
 pub(super) struct MqttCommonOptions {
     connection: MqttConnectionOptions,
     topic: String,
-    qos: u8,
+    qos: Option<u8>,
 }
 
 impl MqttCommonOptions {
@@ -284,7 +287,7 @@ impl MqttCommonOptions {
         let keep_alive_ms = KEEP_ALIVE.get(options, |text| seconds(text, 64_800_000))?;
         let inflight = INFLIGHT.get(options, |text| units::parse_number(text).filter(|n: &u16| *n > 0))?;
         let topic = TOPIC.text(options)?;
-        let qos = QOS.get(options, |text| units::parse_number(text).filter(|qos| *qos <= 2))?;
+        let qos = QOS.given(options, |text| units::parse_number(text).filter(|qos| *qos <= 2))?;
 
         let connection = MqttConnectionOptions {
             brokers,
@@ -331,10 +334,12 @@ impl MqttCommonOptions {
         }
 
         writing(options)?;
+        let is_pooled = pooling::POOLED.flag(options)?;
         let source = MqttSourceOptions {
             connection,
             filters,
-            qos,
+            qos: qos.unwrap_or(1),
+            prefers_qos_2: qos.is_none() && !is_pooled,
             group,
             dedup,
             ack,
@@ -342,7 +347,7 @@ impl MqttCommonOptions {
             on_gap,
             linger_ms: linger(options)?,
             sync_interval_ms: parse_sync_interval(options)?,
-            is_pooled: pooling::POOLED.flag(options)?,
+            is_pooled,
             deletes_on_empty: parse_on_empty_message(options)?,
             key_columns: Vec::new(),
         };
@@ -406,7 +411,7 @@ impl MqttCommonOptions {
         Ok(MqttSinkOptions {
             connection,
             topic,
-            qos,
+            qos: qos.unwrap_or(1),
             retain,
             message_expiry_ms,
             content_type,

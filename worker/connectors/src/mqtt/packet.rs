@@ -19,6 +19,9 @@ pub const PROTOCOL_BYTES_MAX: usize = 5 + (1 << 28) - 1;
 /// The topic and properties of a PUBLISH that is too long must be within this number of bytes.
 pub const FRONT_BYTES: usize = 256 << 10;
 
+/// Maximum number of topic filters in one packet: the limit of AWS IoT Core.
+pub const FILTERS_MAX: usize = 8;
+
 /// The error for an MQTT packet that cannot be parsed, with the reason.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MalformedPacket(pub &'static str);
@@ -106,6 +109,8 @@ pub struct ConnAck {
     /// Seconds for which the broker keeps the session, if it differs from the request.
     pub session_expiry: Option<u32>,
     pub subscription_ids: bool,
+    pub denies_wildcards: bool,
+    pub denies_shared_subscriptions: bool,
 }
 
 const CUT: MalformedPacket = MalformedPacket("a packet that ends too soon");
@@ -183,7 +188,9 @@ pub mod property {
     pub const RETAIN_AVAILABLE: u8 = 37;
     pub const USER: u8 = 38;
     pub const MAX_PACKET: u8 = 39;
+    pub const WILDCARDS: u8 = 40;
     pub const SUBSCRIPTION_IDS: u8 = 41;
+    pub const SHARED_SUBSCRIPTIONS: u8 = 42;
 }
 
 impl<'a> MqttProperties<'a> {
@@ -278,6 +285,10 @@ fn connack(bytes: &mut Bytes, five: bool) -> ParseResult<ConnAck> {
             (property::SERVER_KEEP_ALIVE, MqttPropertyValue::Number(seconds)) => ack.keep_alive = Some(seconds as u16),
             (property::SESSION_EXPIRY, MqttPropertyValue::Number(seconds)) => ack.session_expiry = Some(seconds),
             (property::SUBSCRIPTION_IDS, MqttPropertyValue::Number(yes)) => ack.subscription_ids = yes == 1,
+            (property::WILDCARDS, MqttPropertyValue::Number(yes)) => ack.denies_wildcards = yes == 0,
+            (property::SHARED_SUBSCRIPTIONS, MqttPropertyValue::Number(yes)) => {
+                ack.denies_shared_subscriptions = yes == 0
+            }
             _ => {}
         }
     }
@@ -431,13 +442,16 @@ fn build_subscribe(
     framed(0x82, &body)
 }
 
-pub fn unsubscribe(version: MqttVersion, pkid: u16, filters: &[String]) -> Vec<u8> {
-    let mut body = pkid.to_be_bytes().to_vec();
-    if version == MqttVersion::V5 {
-        body.push(0);
+/// Writes as many UNSUBSCRIBE packets as the filters need. Their ids begin at `first_pkid`.
+pub fn write_unsubscribe(version: MqttVersion, first_pkid: u16, filters: &[String], out: &mut Vec<u8>) {
+    for (filters, pkid) in filters.chunks(FILTERS_MAX).zip(first_pkid..=u16::MAX) {
+        let mut body = pkid.to_be_bytes().to_vec();
+        if version == MqttVersion::V5 {
+            body.push(0);
+        }
+        filters.iter().for_each(|filter| put_sized(&mut body, filter.as_bytes()));
+        out.extend_from_slice(&framed(0xa2, &body));
     }
-    filters.iter().for_each(|filter| put_sized(&mut body, filter.as_bytes()));
-    framed(0xa2, &body)
 }
 
 /// Writes a PUBLISH. Its `properties` have no length prefix.

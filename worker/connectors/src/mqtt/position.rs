@@ -34,6 +34,12 @@ pub struct SlotPosition {
     /// not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fingerprints: Vec<u32>,
+    /// The [QoS 1 messages](super::redelivery) that only this checkpoint lets the source acknowledge.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deliveries: Vec<u32>,
+    /// The topic filters that the session is known to have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subscribed: Vec<String>,
     /// The client id of the session. Absent: the table sets it, or it is derived from the job's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
@@ -149,6 +155,8 @@ mod tests {
             keep: 4,
             outstanding,
             fingerprints,
+            deliveries: Vec::new(),
+            subscribed: Vec::new(),
             client,
             unread: Some(0),
             shared: false,

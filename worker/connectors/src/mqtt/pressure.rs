@@ -2,13 +2,18 @@
 //!
 //! A broker limits the messages in flight to a client. The others wait in a queue, which is limited too, and drops any
 //! excess. So a checkpoint is requested when half of `'max.inflight'` is waiting for it. Many brokers have a lower
-//! limit of their own and do not announce it (Mosquitto has 20 with MQTT 3.1.1, EMQX 32). So a checkpoint is also
-//! requested when messages are waiting for it and no more arrive: soon if they stop at the same count as before the
-//! last checkpoint, which must then be the limit, and after a longer wait at any other count.
+//! limit of their own and do not announce it (Mosquitto has 20 with MQTT 3.1.1, EMQX 32, RabbitMQ 10). So a
+//! checkpoint is also requested when messages are waiting for it and no more arrive: soon if they stop at the same count as
+//! before the last checkpoint, which must then be the limit, and after a longer wait at any other count.
+//!
+//! A quiet topic also stops at small counts. So each of those is tried once, and counts as the limit only while the broker
+//! reaches it again right after each checkpoint.
 
-/// With fewer unacknowledged messages than this, a pause in arrivals counts as a quiet topic, not as a broker at its
-/// in-flight limit.
-const LEAST: u64 = 16;
+/// From this many unacknowledged messages on, a pause in arrivals is never attributed to a quiet topic.
+const MANY: u64 = 16;
+
+/// Messages that arrive this soon after a checkpoint were waiting for its acknowledgements.
+const REFILL_MS: i64 = 250;
 
 /// Time without new messages after which the MQTT broker is assumed to be at its in-flight limit. It is this short if
 /// the number of unacknowledged messages is the same as at the last checkpoint.
@@ -22,6 +27,9 @@ pub struct EarlyCheckpointTrigger {
     half: u64,
     /// Number of unacknowledged messages when the last checkpoint completed.
     last: Option<u64>,
+    completed_ms: i64,
+    /// The highest count at which a checkpoint has completed, but less than [`MANY`].
+    tried: u64,
     /// Number of unacknowledged messages, and since when it has not changed.
     owed: u64,
     since_ms: i64,
@@ -30,7 +38,15 @@ pub struct EarlyCheckpointTrigger {
 
 impl EarlyCheckpointTrigger {
     pub fn new(inflight: u16) -> EarlyCheckpointTrigger {
-        EarlyCheckpointTrigger { half: u64::from(inflight).div_ceil(2), last: None, owed: 0, since_ms: 0, asked: false }
+        EarlyCheckpointTrigger {
+            half: u64::from(inflight).div_ceil(2),
+            last: None,
+            completed_ms: 0,
+            tried: 0,
+            owed: 0,
+            since_ms: 0,
+            asked: false,
+        }
     }
 
     /// Whether to request a checkpoint; true at most once per checkpoint. `owed`: number of unacknowledged messages.
@@ -39,14 +55,20 @@ impl EarlyCheckpointTrigger {
             (self.owed, self.since_ms) = (owed, now_ms);
         }
         let stalled_ms = now_ms - self.since_ms;
-        let patience_ms = if self.last == Some(owed) { STALL_AGAIN_MS } else { STALL_MS };
-        let wanted = owed >= self.half || (owed >= LEAST && stalled_ms >= patience_ms);
+        let is_limit = self.last == Some(owed) && (owed >= MANY || self.since_ms - self.completed_ms <= REFILL_MS);
+        let wanted = owed >= self.half
+            || (is_limit && stalled_ms >= STALL_AGAIN_MS)
+            || (owed > self.tried && stalled_ms >= STALL_MS);
         wanted && !std::mem::replace(&mut self.asked, true)
     }
 
     /// Records a completed checkpoint. `owed`: the number of unacknowledged messages before it.
-    pub fn completed(&mut self, owed: u64) {
-        (self.last, self.asked) = (Some(owed), false);
+    pub fn completed(&mut self, owed: u64, now_ms: i64) {
+        self.last = Some(owed);
+        self.completed_ms = now_ms;
+        self.tried = self.tried.max(owed.min(MANY - 1));
+        self.owed = 0;
+        self.asked = false;
     }
 }
 
@@ -60,7 +82,7 @@ mod tests {
         assert!(!pressure.wants(49, 0));
         assert!(pressure.wants(50, 1));
         assert!(!pressure.wants(80, 2), "it is on its way");
-        pressure.completed(90);
+        pressure.completed(90, 2);
         assert!(!pressure.wants(0, 3) && pressure.wants(60, 4));
     }
 
@@ -76,7 +98,7 @@ mod tests {
                 completes_at = Some((now_ms + 30, received));
             }
             if let Some((_, position)) = completes_at.take_if(|(at, _)| *at == now_ms) {
-                pressure.completed(received - covered);
+                pressure.completed(received - covered, now_ms);
                 covered = position;
                 checkpoints += 1;
             }
@@ -86,17 +108,26 @@ mod tests {
 
     #[test]
     fn unannounced_broker_limit_is_detected() {
-        let (received, _) = received(20, 0.2);
-        assert!(received > 1_500, "{received} of 2000 messages with 20 under way");
+        for (limit, least) in [(1, 100), (3, 300), (10, 1_000), (20, 1_500)] {
+            let (received, _) = received(limit, 0.2);
+            assert!(received > least, "{received} of 2000 messages with {limit} in flight");
+        }
+    }
+
+    #[test]
+    fn quiet_topic_is_not_taken_for_a_limit() {
+        for per_ms in [0.0005, 0.001, 0.0015, 0.005] {
+            let (_, checkpoints) = received(u64::MAX >> 1, per_ms);
+            assert!(checkpoints <= 5, "{checkpoints} checkpoints at {per_ms} messages per ms");
+        }
     }
 
     #[test]
     fn messages_that_stop_coming_do_not_wait_for_the_interval() {
         let mut pressure = EarlyCheckpointTrigger::new(4096);
-        pressure.completed(20);
+        pressure.completed(20, 0);
         assert!(!pressure.wants(400, 0) && !pressure.wants(400, 400), "more may come");
         assert!(pressure.wants(400, 500));
-        assert!(!EarlyCheckpointTrigger::new(4096).wants(LEAST - 1, 1 << 40), "a quiet topic");
     }
 
     #[test]

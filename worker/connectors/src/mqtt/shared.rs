@@ -88,12 +88,35 @@ pub struct SharedSlotState {
     pub forgotten: AtomicFlag,
     /// Number of failed and lost connections.
     pub link_errors: AtomicU64,
-    /// QoS 0 messages lost because the log could not be written.
+    /// Messages that will never be read. A gap of unknown size counts as 1.
     pub lost: AtomicU64,
+    /// Messages that the broker has sent again, and that were recognised by their packet ids.
+    pub repeats: AtomicU64,
+    pub status: Mutex<SessionStatus>,
+    /// The connection waits for a checkpoint. The task resets it when it has requested one.
+    pub needs_checkpoint: AtomicFlag,
     /// The topics and payloads that the format sends to the table's publishers.
     pub requests: Mutex<Vec<(String, Vec<u8>)>>,
     /// Set if several jobs share the session.
     pub fan_out: OnceLock<Arc<SessionFanOut>>,
+}
+
+/// What the connection has learned about its session at the broker.
+#[derive(Debug, Default)]
+pub struct SessionStatus {
+    /// The topic filters that the session is known to have.
+    pub filters: Vec<String>,
+    /// The session's expiry in seconds, if the broker has shortened it.
+    pub shortened_expiry_s: Option<u32>,
+    /// The latest loss of messages at the broker, and when it was noticed.
+    pub gap: Option<(BrokerGap, i64)>,
+}
+
+/// Why messages that the broker had accepted are missing.
+#[derive(Clone, Copy, Debug)]
+pub enum BrokerGap {
+    SessionLost,
+    QueueFull,
 }
 
 /// Connects a session with the jobs that share it. Each of them has a [`SharedSlotState`] of its own.

@@ -4,6 +4,7 @@ mod member;
 mod warnings;
 
 use super::dedup::MqttDeduplicator;
+use super::inbox::AckTracker;
 use super::ingest::{IngestAckMode, MqttIngest, MqttSubscription, SharedClock};
 use super::link::MqttDialler;
 use super::log::IngestLog;
@@ -11,6 +12,7 @@ use super::log::record::{self, UnreleasedPacketIds};
 use super::options::{KEYS_PART, has_default_expiry};
 use super::orphan;
 use super::position::{RestoredMqttState, SlotPosition};
+use super::redelivery::RecentDeliveries;
 use super::shared::NextChunk;
 use super::sharing;
 use crate::SubtaskContext;
@@ -71,6 +73,8 @@ pub struct MqttSessionSlot {
     pub(super) on_gap: MqttGapPolicy,
     /// QoS 2 packet ids that await their PUBREL. Tracked here only if the source has no on-disk log.
     pub(super) outstanding: UnreleasedPacketIds,
+    /// The QoS 1 messages that no completed checkpoint covers. Tracked here only if the source has no on-disk log.
+    pub(super) recent: RecentDeliveries,
     /// The generated or restored MQTT client id. None: the table's options set the id.
     pub(super) client: Option<String>,
     pub(super) acks: IngestAckMode,
@@ -89,7 +93,7 @@ impl MqttSessionSlot {
         options: &Options,
         place: &SubtaskContext,
         restored: &RestoredMqttState,
-        subscription: MqttSubscription,
+        mut subscription: MqttSubscription,
         clock: &SharedClock,
     ) -> Result<MqttSessionSlot> {
         let old = restored.slots.get(&number);
@@ -136,14 +140,19 @@ impl MqttSessionSlot {
         let mut log = None;
         let mut reader = None;
         let mut kept_in = None;
+        let mut lost_at_start = 0;
         let mut keep = position;
-        let mut start = (position, old.map(SlotPosition::outstanding).unwrap_or_default());
+        let mut start = AckTracker::new(position, old.map(SlotPosition::outstanding).unwrap_or_default());
+        let recent = RecentDeliveries::decode(old.map_or(&[], |old| &old.deliveries), position);
+        start.recent = recent.clone();
+        subscription.known_filters = old.map(|old| old.subscribed.clone()).unwrap_or_default();
         let mut emit_from = position;
         let mut generations = LogGenerations::default();
 
         if let Some(directory) = directory {
-            let OpenedLog { log: opened, earlier_generations, divergence } =
+            let OpenedLog { log: opened, earlier_generations, divergence, lost } =
                 open_log(&name, &directory, options, place, old)?;
+            lost_at_start = lost;
             let journal = &opened.journal;
             generations =
                 generations::begin(&directory, earlier_generations, journal.first_record()..journal.next_record());
@@ -157,20 +166,21 @@ impl MqttSessionSlot {
                     .clamp(journal.first_record(), journal.next_record()),
             };
             keep = old.map_or(journal.first_record(), |old| old.keep).clamp(journal.first_record(), emit_from);
-            start = (journal.next_record(), opened.outstanding().clone());
+            start = opened.recover_inbox(&directory, &options.connection);
             reader = Some(JournalReader::new(directory.clone()));
             kept_in = Some(directory);
             log = Some(opened);
         }
 
         let id = log.as_ref().map(|log| log.journal.id());
-        let outstanding = if id.is_none() { start.1.clone() } else { UnreleasedPacketIds::new() };
+        let outstanding = if id.is_none() { start.outstanding().clone() } else { UnreleasedPacketIds::new() };
         let inflight = options.connection.redelivered() as u16;
         let dedup = options.dedup.as_ref().map(|dedup| MqttDeduplicator::new(inflight, dedup.window_ms, dedup.bytes));
         let next = if dedup.is_some() && id.is_some() { keep } else { emit_from };
         let log = log.map(|log| (log, place.disk_budget.clone()));
         let ingest =
             MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.stall_reasons)?;
+        ingest.shared.lost.fetch_add(lost_at_start, Ordering::Relaxed);
 
         Ok(MqttSessionSlot {
             number,
@@ -193,6 +203,7 @@ impl MqttSessionSlot {
             spans_most: keys_bytes(options.log_bytes, place.disk_budget.space().map_or(u64::MAX, |disk| disk.total)),
             on_gap: options.on_gap,
             outstanding,
+            recent,
             client: (!named).then_some(client_id),
             acks,
             snapshots: VecDeque::new(),
@@ -202,7 +213,8 @@ impl MqttSessionSlot {
     }
 
     /// Notes that a checkpoint which has read the messages before `position` has completed.
-    pub fn cover(&self, position: u64) {
+    pub fn cover(&mut self, position: u64) {
+        self.recent.forget_before(position);
         let has_moved = self.ingest.shared.covered() != position;
         self.ingest.shared.cover(position);
         if let (Some(directory), Some(log), true) = (&self.directory, self.log, has_moved) {
@@ -316,6 +328,8 @@ struct OpenedLog {
     earlier_generations: LogGenerations,
     /// Set if the checkpoint belongs to another history of the log: the first record that it may not have read.
     divergence: Option<u64>,
+    /// Messages that the job continues without. A gap of unknown size counts as 1.
+    lost: u64,
 }
 
 /// Opens the on-disk message log, and checks that it matches the position in the restored checkpoint.
@@ -351,7 +365,7 @@ fn open_log(
     }
 
     let earlier_generations = generations::read(directory);
-    let Some(old) = old else { return Ok(OpenedLog { log, earlier_generations, divergence: None }) };
+    let Some(old) = old else { return Ok(OpenedLog { log, earlier_generations, divergence: None, lost: 0 }) };
     let divergence = old
         .generation
         .filter(|_| old.log == Some(log.journal.id()))
@@ -403,7 +417,8 @@ fn open_log(
         None
     };
 
-    let log = OpenedLog { log, earlier_generations, divergence };
+    let lost = if gap.is_some() { log.journal.first_record().saturating_sub(next).max(1) } else { 0 };
+    let log = OpenedLog { log, earlier_generations, divergence, lost };
     match (gap, options.on_gap) {
         (None, _) => Ok(log),
         (Some(gap), MqttGapPolicy::Continue) => {

@@ -19,6 +19,7 @@ use super::pressure::EarlyCheckpointTrigger;
 use super::slot::MqttSessionSlot;
 use super::topic_keys::TopicKeys;
 use super::undecodable::{MessageOrigin, UndecodableMessages};
+use super::warnings;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::{DecodeError, MessageDecoder, NulledFieldErrors};
 use crate::frame::BATCH_BYTES;
@@ -87,6 +88,10 @@ pub struct MqttSourceReader {
     /// An error that the next poll returns, after the rows before it.
     failed: Option<Error>,
     duplicates: u64,
+    /// The QoS that the table's guarantee needs.
+    required_qos: u8,
+    /// The QoS and the receive time of the last message below that.
+    low_qos: Option<(u8, i64)>,
     /// The job is being stopped: no more messages are received.
     stopping: bool,
     pressure: EarlyCheckpointTrigger,
@@ -182,7 +187,9 @@ impl MqttSourceReader {
                 filters,
                 old_filters: others,
                 new_filters,
+                known_filters: Vec::new(),
                 qos: options.qos,
+                prefers_qos_2: options.prefers_qos_2,
                 overlapping,
                 pause_max,
                 sync_interval_ms: options.sync_interval_ms,
@@ -215,11 +222,13 @@ impl MqttSourceReader {
             turn: 0,
             events,
             rows: Vec::new(),
-            odd: UndecodableMessages::new(place.keeps_errors, options.deletes_on_empty),
+            odd: UndecodableMessages::new(place, options.deletes_on_empty),
             nulled: NulledFieldErrors::default(),
             nulled_reported: false,
             failed: None,
             duplicates: 0,
+            required_qos: if format.name() == "sparkplug" { 0 } else { options.qos },
+            low_qos: None,
             stopping: false,
             pressure: EarlyCheckpointTrigger::new(options.connection.inflight),
             asked: false,
@@ -254,11 +263,16 @@ impl MqttSourceReader {
                 let is_first_part = !self.decoder.has_rest();
                 if self.ack == MqttAckMode::Checkpoint && is_first_part {
                     record.apply(&mut slot.outstanding);
+                    slot.recent.replay_record(slot.next, &record);
                 }
 
                 let number = slot.next;
                 let emit = slot.next >= slot.emit_from;
                 if record.kind == IngestRecordKind::Message && !slot.is_for_other_job(&record) {
+                    if record.qos < self.required_qos {
+                        self.low_qos = Some((record.qos, record.received_ms));
+                    }
+
                     let known = match (&self.key, &mut slot.dedup) {
                         (DedupKeySource::Property(name), Some(dedup)) if is_first_part => user_property(&record, name)
                             .is_some_and(|key| !dedup.is_new(key, number, record.received_ms)),
@@ -419,7 +433,10 @@ impl Source for MqttSourceReader {
     }
 
     fn needs_clock_ticks(&self) -> bool {
-        let awaits_checkpoint = self.slots.iter().any(|slot| slot.owed() > 0 || slot.ingest.shared.short.get());
+        let awaits_checkpoint = self
+            .slots
+            .iter()
+            .any(|slot| slot.owed() > 0 || slot.ingest.shared.short.get() || slot.ingest.shared.needs_checkpoint.get());
         awaits_checkpoint || self.odd.refused.is_some() || !self.is_connected()
     }
 
@@ -455,7 +472,7 @@ impl Source for MqttSourceReader {
             while Feature::Telemetry.is_built()
                 && let Some(request) = self.decoder.format.take_request()
             {
-                self.slots[at].queue_request(request);
+                self.slots[at].session_state().queue_request(request);
             }
 
             let batch = self.take_batch(at)?;
@@ -489,6 +506,7 @@ impl Source for MqttSourceReader {
     }
 
     fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
+        self.odd.sync();
         for slot in &mut self.slots {
             let position = slot.position();
             let floor = slot.floor();
@@ -518,6 +536,11 @@ impl Source for MqttSourceReader {
             return !std::mem::replace(&mut self.asked, true);
         }
 
+        if let Some(slot) = self.slots.iter().find(|slot| slot.ingest.shared.needs_checkpoint.get()) {
+            slot.ingest.shared.needs_checkpoint.set(false);
+            return true;
+        }
+
         // Request a checkpoint for a full message log only if that would allow more records to be deleted.
         let is_short = |slot: &MqttSessionSlot| {
             let shortened = slot.floors.len() == self.retained && slot.floors.front() == Some(&slot.floor());
@@ -533,7 +556,8 @@ impl Source for MqttSourceReader {
     }
 
     fn on_checkpoint_complete(&mut self, epoch: Epoch) -> Result<()> {
-        self.pressure.completed(self.slots.iter().map(MqttSessionSlot::owed).max().unwrap_or_default());
+        let owed = self.slots.iter().map(MqttSessionSlot::owed).max().unwrap_or_default();
+        self.pressure.completed(owed, lock(&self.clock)());
         // An undecodable message fails the job only once a checkpoint includes it. The one just completed may not, so
         // allow another request.
         self.asked = false;
@@ -561,13 +585,14 @@ impl Source for MqttSourceReader {
     }
 
     fn update_metrics(&self, to: &OperatorMetrics) {
-        to.set(Counter::Duplicates, self.duplicates);
         to.set(Counter::Tombstones, self.odd.tombstones);
         to.set(Counter::WaitingRows, self.slots.iter().map(MqttSessionSlot::unread).sum());
         let shared = || self.slots.iter().map(|slot| &slot.ingest.shared);
         to.set(Counter::ConnectionErrors, shared().map(|of| of.link_errors.load(Ordering::Relaxed)).sum());
-        let unwritten: u64 = shared().map(|of| of.lost.load(Ordering::Relaxed)).sum();
-        to.set(Counter::LostRows, unwritten + self.decoder.format.count_lost_messages());
+        let repeats: u64 = shared().map(|of| of.repeats.load(Ordering::Relaxed)).sum();
+        to.set(Counter::Duplicates, self.duplicates + repeats);
+        let lost: u64 = shared().map(|of| of.lost.load(Ordering::Relaxed)).sum();
+        to.set(Counter::LostRows, lost + self.decoder.format.count_lost_messages());
     }
 
     fn is_inside_message(&self) -> bool {
@@ -575,9 +600,29 @@ impl Source for MqttSourceReader {
     }
 
     fn list_warnings(&self) -> Vec<InputWarning> {
-        let mut warnings = self.decoder.format.list_warnings();
-        warnings.extend(self.slots.iter().find_map(|slot| slot.damage_warning.clone()));
-        warnings
+        let now_ms = lock(&self.clock)();
+        let mut found = self.decoder.format.list_warnings();
+
+        for slot in &self.slots {
+            let status = lock(&slot.session_state().status);
+            if let Some((gap, _)) = status.gap.filter(|(_, ms)| warnings::is_recent(*ms, now_ms)) {
+                found.push(warnings::describe_gap(gap));
+            }
+            if let Some(seconds) = status.shortened_expiry_s {
+                found.push(warnings::describe_shortened_session(seconds));
+            }
+        }
+
+        if let Some((qos, _)) = self.low_qos.filter(|(_, ms)| warnings::is_recent(*ms, now_ms)) {
+            found.push(warnings::describe_low_qos(qos, self.required_qos));
+        }
+        if let Some(file) = &self.odd.file
+            && self.odd.stored_ms.is_some_and(|ms| warnings::is_recent(ms, now_ms))
+        {
+            found.push(warnings::describe_bad_messages(&file.path));
+        }
+        found.extend(self.slots.iter().find_map(|slot| slot.damage_warning.clone()));
+        found
     }
 }
 

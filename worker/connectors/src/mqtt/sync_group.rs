@@ -4,8 +4,6 @@
 //! A broker stops sending when too many messages are unacknowledged, and does not announce its limit. That would delay rows, so
 //! a group ends at half of the known limit, and a lower limit is learned from the first time that the broker has paused.
 
-use std::collections::VecDeque;
-
 /// No broker's limit is assumed to be lower.
 const WINDOW_MIN: usize = 8;
 
@@ -26,9 +24,6 @@ pub struct SyncGroup {
     /// The size of the previous group, if it ended with a pause.
     paused_at: Option<usize>,
     acknowledged_ms: i64,
-    /// The packet id and the fingerprint of each QoS 1 message that was not acknowledged. After a reconnect, the broker sends
-    /// them again.
-    unacknowledged: VecDeque<(u16, u32)>,
 }
 
 impl SyncGroup {
@@ -41,7 +36,6 @@ impl SyncGroup {
             arrivals: None,
             paused_at: None,
             acknowledged_ms: i64::MIN,
-            unacknowledged: VecDeque::new(),
         }
     }
 
@@ -67,29 +61,8 @@ impl SyncGroup {
         self.paused_at = has_paused.then_some(owed);
     }
 
-    /// Records a QoS 1 message. Returns false if it is a redelivery of one that the log has.
-    pub fn record_delivery(&mut self, packet_id: u16, fingerprint: u32, is_duplicate: bool) -> bool {
-        if is_duplicate && self.unacknowledged.contains(&(packet_id, fingerprint)) {
-            return false;
-        }
-        if self.unacknowledged.len() > usize::from(u16::MAX) {
-            self.unacknowledged.pop_front();
-        }
-        self.unacknowledged.push_back((packet_id, fingerprint));
-        true
-    }
-
-    pub fn record_acknowledgement(&mut self, packet_id: u16, now_ms: i64) {
+    pub fn record_acknowledgement(&mut self, now_ms: i64) {
         self.acknowledged_ms = now_ms;
-        // Messages are acknowledged in order, so the broker has dropped any earlier ones.
-        if let Some(index) = self.unacknowledged.iter().position(|(other, _)| *other == packet_id) {
-            self.unacknowledged.drain(..=index);
-        }
-    }
-
-    /// Called when the broker has lost the session, or the log has lost the messages.
-    pub fn forget_deliveries(&mut self) {
-        self.unacknowledged.clear();
     }
 }
 
@@ -116,7 +89,7 @@ mod tests {
             }
             if owed > 0 && group.find_wait_ms(owed, now_ms).is_none() {
                 group.close(std::mem::take(&mut owed), now_ms);
-                group.record_acknowledgement(0, now_ms);
+                group.record_acknowledgement(now_ms);
                 writes += 1;
             }
         }
@@ -128,14 +101,5 @@ mod tests {
         assert_eq!(run_broker(4_096), (9, 0));
         let (writes, held_ms) = run_broker(32);
         assert!(writes < 70 && held_ms < 10_100, "{writes}, {held_ms}");
-    }
-
-    #[test]
-    fn only_unacknowledged_messages_count_as_redelivered() {
-        let mut group = SyncGroup::new(1, 1);
-        assert!(group.record_delivery(1, 7, false) && group.record_delivery(2, 7, false));
-        group.record_acknowledgement(1, 0);
-        assert!(!group.record_delivery(2, 7, true));
-        assert!(group.record_delivery(1, 7, true) && group.record_delivery(2, 8, true));
     }
 }

@@ -3,7 +3,10 @@
 #![expect(clippy::disallowed_methods, reason = "a broker has its own clock; the tests wait for what it sends")]
 
 mod broker;
+mod capabilities;
+mod losses;
 mod reconnects;
+mod repeats;
 mod sharing;
 mod sink;
 
@@ -119,6 +122,10 @@ fn checkpoint(source: &mut MqttSourceReader, epoch: u64) -> Vec<u8> {
     let position = source.snapshot(Epoch(epoch)).expect("it is plain");
     source.on_checkpoint_complete(Epoch(epoch)).expect("nothing can fail");
     position
+}
+
+fn list_subjects(source: &MqttSourceReader) -> Vec<String> {
+    source.list_warnings().into_iter().map(|warning| warning.subject).collect()
 }
 
 #[test]
@@ -397,6 +404,7 @@ fn savepoint_that_is_newer_than_a_restored_log_is_a_gap() {
         client.publish((1, 11, false), "a", &[], "{\"id\":11}");
         let expected = [&[1], ids_after_restore.as_slice(), &[11]].concat();
         assert_eq!(read(&mut continued, |_, came| came.ids.contains(&11)).ids, expected);
+        assert_eq!(counted(&continued)[Counter::LostRows], 1, "a gap of unknown size");
     }
 }
 

@@ -2,14 +2,17 @@
 //! or a message that is too long.
 //!
 //! Any client may publish to a topic, and a broker resends unacknowledged messages indefinitely, so no such message may
-//! stop a job permanently. By default it is skipped: it is written to the error table; without one it is counted, and
-//! the first is logged. With `'on-error' = 'fail'` the job fails, but only after a checkpoint that includes the message
+//! stop a job permanently. By default it is skipped: it is written to the error table; without one it is counted and
+//! [kept aside](super::bad_message_file), and the first is logged. With `'on-error' = 'fail'` the job fails, but only after a checkpoint that includes the message
 //! has completed. So the next start resumes after it.
 
+use super::bad_message_file::BadMessageFile;
 use super::log::record::IngestRecord;
+use crate::SubtaskContext;
 use crate::error::Error;
 use crate::format::{DecodeError, ErrorRows};
 use ef_proto::connector::OnError;
+use std::io;
 
 /// Number of characters of a message that are shown.
 const SHOWN_CHARS: usize = 100;
@@ -20,6 +23,11 @@ pub struct UndecodableMessages {
     /// The job writes undecodable messages to an error table.
     kept: bool,
     pub rows: ErrorRows,
+    /// Keeps them instead, if the process has a data directory.
+    pub file: Option<BadMessageFile>,
+    /// When the last message in that file was received.
+    pub stored_ms: Option<i64>,
+    has_write_failed: bool,
     /// Number of empty messages, if there is no error table.
     pub tombstones: u64,
     logged: bool,
@@ -46,8 +54,26 @@ pub struct MessageOrigin<'a> {
 
 impl UndecodableMessages {
     /// With `deletes_on_empty`, empty messages are expected, and so are not logged.
-    pub fn new(kept: bool, deletes_on_empty: bool) -> UndecodableMessages {
-        UndecodableMessages { kept, logged_tombstone: deletes_on_empty, ..UndecodableMessages::default() }
+    pub fn new(context: &SubtaskContext, deletes_on_empty: bool) -> UndecodableMessages {
+        let kept = context.keeps_errors;
+        let directory = context.durable.as_ref().filter(|_| !kept);
+        let file = directory.map(|directory| BadMessageFile::new(directory, context.index, &context.disk_budget));
+        UndecodableMessages { kept, file, logged_tombstone: deletes_on_empty, ..UndecodableMessages::default() }
+    }
+
+    /// Makes the kept messages durable.
+    pub fn sync(&mut self) {
+        let synced = self.file.as_mut().map_or(Ok(()), BadMessageFile::sync);
+        self.log_write_failure(synced);
+    }
+
+    /// A full disk must not stop the good messages. The bad ones are still counted.
+    fn log_write_failure(&mut self, result: io::Result<()>) {
+        if let Err(error) = result
+            && !std::mem::replace(&mut self.has_write_failed, true)
+        {
+            tracing::error!("an MQTT message that cannot be decoded is not kept aside: {error}");
+        }
     }
 
     /// Handles a message that cannot be decoded.
@@ -56,6 +82,14 @@ impl UndecodableMessages {
         let topic = String::from_utf8_lossy(record.topic);
         if record.payload.is_empty() && !record.cut {
             return self.take_empty(origin, record);
+        }
+
+        if let Some(file) = &mut self.file {
+            let written = file.append(record, &error.to_string());
+            if written.is_ok() {
+                self.stored_ms = Some(record.received_ms);
+            }
+            self.log_write_failure(written);
         }
 
         if on_error == OnError::Fail && self.refused.is_none() {
@@ -74,7 +108,7 @@ impl UndecodableMessages {
             tracing::warn!(
                 "table \"{table}\": {name}: message {number} on topic `{topic}`, {}, is not a valid row: \
                  {error}. It is skipped, and so are other invalid messages; they are counted as rows that \
-                 could not be decoded. An 'error.table' keeps them",
+                 could not be decoded",
                 shown(record)
             );
         }

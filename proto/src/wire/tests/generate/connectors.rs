@@ -273,6 +273,7 @@ impl RandomPlanGenerator {
             on_gap: self.any(),
             linger_ms: None,
             sync_interval_ms: None,
+            prefers_qos_2: false,
             is_pooled: false,
             deletes_on_empty: false,
             key_columns: Vec::new(),

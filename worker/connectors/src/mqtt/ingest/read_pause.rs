@@ -51,6 +51,12 @@ impl ReadPauseTimer {
         self.until = pause.map(|pause| Instant::now() + pause);
     }
 
+    /// Ends all pauses for the rest of the connection.
+    pub fn disable(&mut self) {
+        self.gather = None;
+        self.until = None;
+    }
+
     pub fn after_sync(&mut self) {
         self.ready = Instant::now();
     }

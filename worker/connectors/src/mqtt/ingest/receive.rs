@@ -1,7 +1,7 @@
 //! Handles the packets that a source's connection reads: new messages are recorded, and all other packets are responses
 //! to requests.
 
-use super::{CHUNK_BYTES, CUT_BYTES, Connection, FILTER_ID, RETAINED_ID, SUBSCRIBE_ID};
+use super::{CHUNK_BYTES, CUT_BYTES, Connection, RETAINED_ID};
 use crate::mqtt::inbox::{Action, Event};
 use crate::mqtt::link::{MqttConnectionError, READ_BYTES};
 use crate::mqtt::log::record::{IngestChunk, IngestRecord, IngestRecordKind, fingerprint};
@@ -13,6 +13,7 @@ use crate::mqtt::reason;
 use crate::mqtt::retained::find_subscription_id;
 use bytes::{Buf, BytesMut};
 use ef_proto::features::CLUSTER;
+use std::sync::atomic::Ordering;
 
 impl Connection {
     /// Handles all complete packets of the input, as long as there is space for them.
@@ -96,24 +97,14 @@ impl Connection {
         }
 
         // A broker sets the retain flag only on the messages that it sends in response to a SUBSCRIBE.
-        let is_retained_copy = publish.retain && self.subscription.skips_retained;
+        self.backlog.record_packet(publish.qos > 0 && !publish.retain);
+        let is_retained_copy = publish.retain && (self.subscription.skips_retained || self.pending.repeats_retained);
         if is_retained_copy || (!self.filter_ids.is_empty() && self.is_copy(publish)) {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
         }
 
-        if publish.retain && std::mem::take(&mut self.may_repeat_retained) {
-            self.warn_repeated_retained();
-        }
-
-        if let Some(group) = self.group.as_mut().filter(|_| publish.qos == 1)
-            && !group.record_delivery(publish.pkid, fingerprint(publish.topic, publish.payload), publish.dup)
-        {
-            self.inbox.owe(publish.qos, publish.pkid);
-            return Ok(());
-        }
-
-        let content = if publish.qos == 2 { fingerprint(publish.topic, publish.payload) } else { 0 };
+        let content = if publish.qos > 0 { fingerprint(publish.topic, publish.payload) } else { 0 };
         match self.inbox.publish(publish.qos, publish.pkid, publish.dup, content) {
             Action::Record => {}
             Action::HangUp => {
@@ -121,13 +112,29 @@ impl Connection {
                     "the broker sends without waiting for acknowledgements".into(),
                 ));
             }
-            _ => return Ok(()),
+            _ => {
+                self.shared.repeats.fetch_add(1, Ordering::Relaxed);
+                return Ok(());
+            }
         }
 
         self.qos0 += u64::from(publish.qos == 0);
         let MqttPublish { dup, qos, retain, pkid, topic, properties, payload } = *publish;
         let kind = IngestRecordKind::Message;
-        self.append(&IngestRecord { kind, qos, retain, dup, cut, pkid, received_ms, topic, properties, payload });
+        let has_counted_id = self.inbox.recent.are_ids_counted();
+        self.append(&IngestRecord {
+            kind,
+            qos,
+            retain,
+            dup,
+            cut,
+            has_counted_id,
+            pkid,
+            received_ms,
+            topic,
+            properties,
+            payload,
+        });
         Ok(())
     }
 
@@ -153,6 +160,10 @@ impl Connection {
 
     fn control(&mut self, packet: MqttPacket, now_ms: i64) -> std::result::Result<(), MqttConnectionError> {
         let version = self.dialler.connection.version;
+        if !matches!(packet, MqttPacket::PingResp) {
+            self.backlog.record_packet(false);
+        }
+
         match packet {
             MqttPacket::PubRel { pkid } => {
                 for action in self.inbox.step(Event::Released { pkid }) {
@@ -160,12 +171,19 @@ impl Connection {
                 }
                 Ok(())
             }
-            MqttPacket::SubAck { pkid, codes } => self.subscribed(pkid, codes),
+            MqttPacket::SubAck { pkid: RETAINED_ID, codes } if CLUSTER => {
+                self.awaits_retained_suback = false;
+                self.update_retained_request(|request| {
+                    request.is_granted = request.is_sent && codes.iter().all(|code| *code < 0x80)
+                });
+                Ok(())
+            }
+            MqttPacket::SubAck { pkid, codes } => self.handle_suback(pkid, codes),
             MqttPacket::UnsubAck => {
                 self.shared.unsubscribed.set(true);
                 Ok(())
             }
-            MqttPacket::PingResp => Ok(()),
+            MqttPacket::PingResp => self.handle_ping_response(now_ms),
             MqttPacket::Disconnect { reason, text } => {
                 let mut words =
                     format!("{}: disconnected by the broker: {}", self.place(), reason::meaning(version, reason));
@@ -193,48 +211,6 @@ impl Connection {
         }
     }
 
-    /// Handles a SUBACK. A refused filter is an error, because its messages would be missing.
-    fn subscribed(&mut self, pkid: u16, codes: &[u8]) -> std::result::Result<(), MqttConnectionError> {
-        if CLUSTER && pkid == RETAINED_ID {
-            self.awaits_retained_suback = false;
-            self.update_retained_request(|request| {
-                request.is_granted = request.is_sent && codes.iter().all(|code| *code < 0x80)
-            });
-            return Ok(());
-        }
-
-        let version = self.dialler.connection.version;
-        let all = &self.subscription.filters;
-        let asked = match pkid {
-            SUBSCRIBE_ID => &all[..],
-            one => all.get(usize::from(one.wrapping_sub(FILTER_ID))).map(std::slice::from_ref).unwrap_or_default(),
-        };
-
-        for (filter, code) in asked.iter().zip(codes) {
-            if *code >= 0x80 {
-                let meaning = reason::meaning(version, *code);
-                let place = self.place();
-                return Err(MqttConnectionError::Lasting(format!(
-                    "{place}: the broker refused to subscribe to `{filter}`: {meaning}"
-                )));
-            }
-            if *code < self.subscription.qos {
-                tracing::warn!("{}: the broker grants QoS {code} for `{filter}`", self.name);
-            }
-        }
-
-        if codes.len() != asked.len() {
-            return Err(MqttConnectionError::Passing(
-                "the broker's SUBACK has a different number of topic filters than the SUBSCRIBE".into(),
-            ));
-        }
-
-        self.answered += codes.len();
-        self.session_has_filters = self.answered >= all.len();
-        self.welcome |= self.session_has_filters;
-        Ok(())
-    }
-
     pub(super) fn record_change(&mut self, action: &Action, now_ms: i64) {
         match action {
             Action::RecordRelease(pkid) => {
@@ -257,15 +233,6 @@ impl Connection {
             number + 1,
             self.inbox.next(),
             "the acknowledgement tracker and the log must give a message the same number"
-        );
-    }
-
-    #[cold]
-    fn warn_repeated_retained(&self) {
-        tracing::warn!(
-            "{}: with MQTT 3.1.1, the broker sends its retained messages again, so they may be read twice; use MQTT 5, \
-             or filter on the metadata column `retain`",
-            self.name
         );
     }
 

@@ -8,14 +8,21 @@ pub mod record;
 #[cfg(test)]
 mod tests;
 
+use super::inbox::AckTracker;
 use crate::error::Result;
 use crate::journal::{
-    CHUNK_HEAD, DurableLog, JournalLimits, JournalOpenReport, JournalStorage, JournalSyncMode, JournalWriteResult,
-    RecoveredItem,
+    CHUNK_HEAD, ChunkHeader, DurableLog, JournalLimits, JournalOpenReport, JournalReader, JournalStorage,
+    JournalSyncMode, JournalWriteResult, RecoveredItem,
 };
 use ef_proto::compact::CompactCollect;
+use ef_proto::connector::MqttConnectionOptions;
 use record::UnreleasedPacketIds;
 use std::io;
+use std::path::Path;
+
+/// At most about this much of the log's end is read at a start, for the messages that the broker may send again.
+const REPLAYED_BYTES_MAX: u64 = 32 << 20;
+const REPLAYED_RECORDS_MAX: u64 = 32_768;
 
 /// The durable log in which an MQTT source stores messages before it acknowledges them.
 pub struct IngestLog<D> {
@@ -59,6 +66,29 @@ impl<D: JournalStorage> IngestLog<D> {
                 }
             })?;
         Ok((IngestLog { journal, limit_bytes, outstanding }, opened))
+    }
+
+    /// The state of the session's packet ids after the last record. An unreadable record only lets repeats pass.
+    pub fn recover_inbox(&self, directory: &Path, connection: &MqttConnectionOptions) -> AckTracker {
+        let end = self.journal.next_record();
+        let stored = end - self.journal.first_record();
+        let affordable = REPLAYED_BYTES_MAX / (self.journal.size_bytes() / stored.max(1)).max(1) + 1;
+        let mut next = end - stored.min(affordable).min(2 * connection.redelivered()).min(REPLAYED_RECORDS_MAX);
+
+        let mut inbox = AckTracker::new(end, self.outstanding.clone());
+        let mut reader = JournalReader::new(directory.to_owned());
+        while next < end {
+            let chunk = reader.read_chunk(next).unwrap_or_default();
+            let Some(head) = ChunkHeader::read(&chunk) else { return AckTracker::new(end, self.outstanding.clone()) };
+            let mut at = CHUNK_HEAD;
+            for number in head.first..head.end() {
+                let Some((record, behind)) = record::record(&chunk, at) else { break };
+                inbox.recent.replay_record(number, &record);
+                at = behind;
+            }
+            next = head.end();
+        }
+        inbox
     }
 
     /// Lets the log exceed its limit by this much.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 const RETAIN: u8 = 4;
 const DUP: u8 = 8;
 const CUT: u8 = 16;
+const COUNTED_ID: u8 = 32;
 
 /// The MQTT QoS 2 packet ids that were received and still await their PUBREL, each with the [`fingerprint`] of its
 /// message; 0: not known.
@@ -42,6 +43,8 @@ pub struct IngestRecord<'a> {
     pub dup: bool,
     /// Only the beginning of the payload is kept, because the message was too long.
     pub cut: bool,
+    /// The broker had shown that it [counts its packet ids up](crate::mqtt::redelivery).
+    pub has_counted_id: bool,
     pub pkid: u16,
     pub received_ms: i64,
     /// The topic, in UTF-8.
@@ -64,6 +67,7 @@ impl IngestRecord<'_> {
             retain: false,
             dup: false,
             cut: false,
+            has_counted_id: false,
             pkid,
             received_ms,
             topic,
@@ -112,6 +116,7 @@ impl IngestChunk {
         };
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         let flags = record.qos | flag(record.retain, RETAIN) | flag(record.dup, DUP) | flag(record.cut, CUT);
+        let flags = flags | flag(record.has_counted_id, COUNTED_ID);
         let length = 18 + record.topic.len() + record.properties.len() + record.payload.len();
         let out = &mut self.bytes;
         out.reserve(4 + length);
@@ -184,6 +189,7 @@ pub fn record(chunk: &[u8], at: usize) -> Option<(IngestRecord<'_>, usize)> {
         retain: head[1] & RETAIN != 0,
         dup: head[1] & DUP != 0,
         cut: head[1] & CUT != 0,
+        has_counted_id: head[1] & COUNTED_ID != 0,
         pkid: u16::from_le_bytes([head[2], head[3]]),
         received_ms: i64::from_le_bytes(head[4..12].try_into().ok()?),
         topic,
@@ -205,6 +211,7 @@ mod tests {
             retain: true,
             dup: false,
             cut: true,
+            has_counted_id: true,
             pkid: 65_535,
             received_ms: -1,
             topic: b"a/b",

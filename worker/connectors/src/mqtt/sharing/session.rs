@@ -34,8 +34,8 @@ pub struct RunningMember {
     pub job: String,
     pub state: Arc<SharedSlotState>,
     stall: StallReporter,
-    /// The session's connection errors and lost messages at the last report to the member.
-    reported_counts: [AtomicU64; 2],
+    /// The session's connection errors, lost and repeated messages at the last report to the member.
+    reported_counts: [AtomicU64; 3],
 }
 
 #[derive(Default)]
@@ -133,7 +133,9 @@ impl SharedSession {
             filters: options.filters.clone(),
             old_filters: Vec::new(),
             new_filters: Vec::new(),
+            known_filters: if pins.is_empty() { Vec::new() } else { options.filters.clone() },
             qos: options.qos,
+            prefers_qos_2: false,
             pause_max: Duration::from_millis(options.linger_ms.unwrap_or(MqttSourceOptions::LINGER_MS)),
             sync_interval_ms: None,
             overlapping: None,
@@ -142,7 +144,7 @@ impl SharedSession {
         };
         let clock = Arc::new(Mutex::new(borrow_clock(clock)));
         let stall_reasons = StallReasons::default();
-        let start = (log.journal.next_record(), log.outstanding().clone());
+        let start = log.recover_inbox(&directory.path, &options.connection);
         let storage = (IngestAckMode::Log, Some((log, budget.clone())));
         let ingest = MqttIngest::start(&name, dialler, subscription, storage, start, clock.clone(), &stall_reasons)?;
 
@@ -225,11 +227,16 @@ impl SharedSession {
         delivery.followers.push(state.clone());
         drop(delivery);
 
+        // The session connects while its first member starts, and may have found a gap already.
+        let is_first = !lock(&self.pins).values().any(|pin| pin.has_started);
+        let reported_counts = list_counters(self.state())
+            .map(|counter| if is_first { 0 } else { counter.load(Ordering::Relaxed) }.into());
+
         let member = Arc::new(RunningMember {
             job: context.job.clone(),
             state,
             stall: context.stall_reasons.reporter(),
-            reported_counts: list_counters(self.state()).map(|counter| counter.load(Ordering::Relaxed).into()),
+            reported_counts,
         });
         self.report_status(&member, false);
 
@@ -313,8 +320,8 @@ impl Drop for SharedSession {
     }
 }
 
-fn list_counters(state: &SharedSlotState) -> [&AtomicU64; 2] {
-    [&state.link_errors, &state.lost]
+fn list_counters(state: &SharedSlotState) -> [&AtomicU64; 3] {
+    [&state.link_errors, &state.lost, &state.repeats]
 }
 
 fn borrow_clock(clock: &SharedClock) -> crate::ProcessingClock {

@@ -7,7 +7,9 @@ use crate::mqtt::ingest::{IngestAckMode, MqttIngest};
 use crate::mqtt::log::record::IngestRecord;
 use crate::mqtt::position::SlotPosition;
 use crate::mqtt::retained;
+use crate::mqtt::shared::SharedSlotState;
 use crate::mqtt::sharing::{MemberHandle, accept_gap};
+use crate::sync::lock;
 use ef_proto::connector::MqttSourceOptions;
 use ef_proto::features::CLUSTER;
 use std::collections::VecDeque;
@@ -47,6 +49,7 @@ impl MqttSessionSlot {
             spans_most: 0,
             on_gap: options.on_gap,
             outstanding: Default::default(),
+            recent: Default::default(),
             client: None,
             acks: IngestAckMode::Log,
             snapshots: VecDeque::new(),
@@ -85,11 +88,11 @@ impl MqttSessionSlot {
         Ok(true)
     }
 
-    /// Publishes a request of the format on the connection that delivers the job's messages.
-    pub fn queue_request(&self, request: (String, Vec<u8>)) {
+    /// The state of the connection that delivers the job's messages.
+    pub fn session_state(&self) -> &SharedSlotState {
         match self.member_handle() {
-            Some(handle) if CLUSTER => handle.session.state().queue_request(request),
-            _ => self.ingest.shared.queue_request(request),
+            Some(handle) if CLUSTER => handle.session.state(),
+            _ => &self.ingest.shared,
         }
     }
 
@@ -110,6 +113,8 @@ impl MqttSessionSlot {
             keep: self.floor(),
             outstanding: self.outstanding.keys().copied().collect(),
             fingerprints: self.outstanding.values().copied().collect(),
+            deliveries: self.recent.encode(),
+            subscribed: lock(&self.ingest.shared.status).filters.clone(),
             client: self.client.clone(),
             unread: is_stopping.then(|| self.unread()),
             shared: CLUSTER && self.member.is_some(),

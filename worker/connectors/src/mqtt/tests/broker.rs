@@ -46,6 +46,10 @@ impl MockBroker {
             id: String::new(),
             clean_start: false,
             connect_body: Vec::new(),
+            granted_qos: Some(2),
+            requested_qos: 0,
+            unanswered_pings: 0,
+            answers_pings: false,
         };
         let (kind, body) = client.packet().expect("a CONNECT");
         assert_eq!(kind, 0x10, "a CONNECT");
@@ -76,6 +80,12 @@ pub struct MockBrokerConnection {
     pub id: String,
     pub clean_start: bool,
     pub connect_body: Vec<u8>,
+    /// None: a SUBSCRIBE is not answered.
+    pub granted_qos: Option<u8>,
+    /// The QoS of the last SUBSCRIBE.
+    pub requested_qos: u8,
+    unanswered_pings: usize,
+    answers_pings: bool,
 }
 
 /// An MQTT packet that the mock broker has received from a client.
@@ -98,6 +108,27 @@ impl MockBrokerConnection {
         let five = [0x20, 3, session as u8, reason, 0];
         let three = [0x20, 2, session as u8, reason];
         self.send(if self.version == MqttVersion::V5 { &five } else { &three });
+    }
+
+    /// Accepts an MQTT 5 client with a new session and these properties.
+    pub fn answer_with(&mut self, properties: &[u8]) {
+        let length = properties.len() as u8;
+        self.send(&[&[0x20, 3 + length, 0, 0, length], properties].concat());
+    }
+
+    /// Answers the oldest ping that [`Self::next`] has skipped, or else the next packet, which must be a ping.
+    pub fn answer_ping(&mut self) {
+        match self.unanswered_pings {
+            0 => assert_eq!(self.packet().map(|(first, _)| first), Some(0xc0), "a PINGREQ"),
+            _ => self.unanswered_pings -= 1,
+        }
+        self.send(&[0xd0, 0]);
+    }
+
+    /// Answers the pings that [`Self::next`] has skipped, and lets it answer later ones.
+    pub fn answer_pings_from_now(&mut self) {
+        (0..self.unanswered_pings).for_each(|_| self.answer_ping());
+        self.answers_pings = true;
     }
 
     /// Grants all subscriptions from now on, and ignores the client's other packets.
@@ -139,7 +170,14 @@ impl MockBrokerConnection {
             let Some((first, body)) = self.packet() else { return ClientPacket::Gone };
             let pkid = if body.len() > 1 { u16::from_be_bytes([body[0], body[1]]) } else { 0 };
             return match first >> 4 {
-                12 => continue,
+                12 if self.answers_pings => {
+                    self.send(&[0xd0, 0]);
+                    continue;
+                }
+                12 => {
+                    self.unanswered_pings += 1;
+                    continue;
+                }
                 8 => self.subscribe(pkid, &body[2..]),
                 10 => ClientPacket::Unsubscribe(self.filters(&body[2..], 0).0),
                 14 => ClientPacket::Disconnect(body.ends_with(&[17, 0, 0, 0, 0])),
@@ -169,15 +207,17 @@ impl MockBrokerConnection {
         (filters, properties)
     }
 
-    /// Accepts the subscription with QoS 2.
     fn subscribe(&mut self, pkid: u16, rest: &[u8]) -> ClientPacket {
         let (filters, properties) = self.filters(rest, 1);
+        self.requested_qos = rest[rest.len() - 1] & 3;
+        let Some(granted) = self.granted_qos else { return ClientPacket::Subscribe(filters, properties) };
+
         let [high, low] = pkid.to_be_bytes();
         let mut answer = vec![high, low];
         if self.version == MqttVersion::V5 {
             answer.push(0);
         }
-        answer.extend(filters.iter().map(|_| 2));
+        answer.extend(filters.iter().map(|_| granted));
         self.send(&[&[0x90, answer.len() as u8], &answer[..]].concat());
         ClientPacket::Subscribe(filters, properties)
     }
@@ -185,6 +225,14 @@ impl MockBrokerConnection {
     pub fn publish(&mut self, (qos, pkid, dup): (u8, u16, bool), topic: &str, properties: &[u8], payload: &str) {
         let (topic, payload) = (topic.as_bytes(), payload.as_bytes());
         let message = MqttPublish { dup, qos, retain: false, pkid, topic, properties, payload };
+        let mut out = Vec::new();
+        packet::write_publish(self.version, &message, &mut out);
+        self.send(&out);
+    }
+
+    pub fn publish_retained(&mut self, pkid: u16, topic: &str, payload: &str) {
+        let (topic, payload) = (topic.as_bytes(), payload.as_bytes());
+        let message = MqttPublish { dup: false, qos: 1, retain: true, pkid, topic, properties: &[], payload };
         let mut out = Vec::new();
         packet::write_publish(self.version, &message, &mut out);
         self.send(&out);
