@@ -10,7 +10,7 @@
 #                               Rust's target for WebAssembly (user-defined functions), DuckDB, Valgrind, systemd-analyze,
 #                               and for PLC sources mbpoll, pymodbus, asyncua and node-opcua
 #   sh deploy/setup.sh test     all of these, and for `make test-long` and the examples: Chromium, SUMO, containerd and, if
-#                               micromamba is there, Kubernetes and Helm from conda-forge
+#                               micromamba is there, Kubernetes, Helm and RabbitMQ from conda-forge
 #   sh deploy/setup.sh vision   for cameras: ffmpeg, and ONNX Runtime and LiteRT from their makers' Python packages. `test-full`
 #                               includes it and, if micromamba is there, the RTSP server MediaMTX
 #   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Rust's library for that processor,
@@ -165,6 +165,11 @@ others() {
 		micromamba create --yes --quiet --prefix "$kubernetes" --channel conda-forge kubernetes-helm kubernetes-client=1.34 \
 			kubernetes-server=1.34 etcd crun cni-plugins coredns buildah netavark ||
 			echo "Tests of the Helm chart need Kubernetes from conda-forge and will say so" >&2
+	fi
+	rabbitmq="$HOME/.cache/edgeflow/rabbitmq"
+	if [ "$stage" = test ] && [ ! -x "$rabbitmq/bin/rabbitmq-server" ] && ! lacks micromamba; then
+		micromamba create --yes --quiet --prefix "$rabbitmq" --channel conda-forge rabbitmq-server ||
+			echo "Tests of a second MQTT broker need RabbitMQ from conda-forge and will say so" >&2
 	fi
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then
 		pip3 install --quiet --root-user-action=ignore --no-deps --target "$duckdb" duckdb-cli==2.0.1 ||

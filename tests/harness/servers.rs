@@ -23,6 +23,7 @@ pub mod ports;
 pub mod postgres;
 pub mod prometheus;
 pub mod questdb;
+pub mod rabbitmq;
 pub mod redis;
 mod server;
 mod spawner;

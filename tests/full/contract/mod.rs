@@ -1,7 +1,7 @@
 //! The contract that every connector and format passes, against real servers. Each one supplies a [`Fixture`]; the clauses are
 //! the same for all. With `--nocapture`, the tests print their results as tables. `EDGEFLOW_CONTRACT=NAME` selects fixtures.
 
-mod fixtures;
+pub mod fixtures;
 mod format_clauses;
 mod job;
 mod manual;
@@ -79,7 +79,7 @@ impl Subject {
     }
 }
 
-struct Fixture {
+pub struct Fixture {
     /// The name of the connector or format. A variant may follow after a comma.
     name: &'static str,
     subject: Subject,
@@ -107,14 +107,12 @@ impl Fixture {
 }
 
 /// Checks all fixtures that have these clauses. The clauses of a fixture run concurrently, because they mostly wait.
-fn check_fixtures(clauses: &[Clause]) {
+fn check_fixtures(fixtures: &[Fixture], clauses: &[Clause]) {
     let selected = std::env::var("EDGEFLOW_CONTRACT").unwrap_or_default();
     let mut table = format!("| | {} |\n", clauses.iter().map(|it| format!("{it:?}")).collect::<Vec<_>>().join(" | "));
     let mut violations = String::new();
 
-    for fixture in
-        fixtures::list().iter().filter(|it| it.subject.list_clauses() == clauses && it.name.contains(&selected))
-    {
+    for fixture in fixtures.iter().filter(|it| it.subject.list_clauses() == clauses && it.name.contains(&selected)) {
         let outcomes: Vec<_> = std::thread::scope(|scope| {
             let threads: Vec<_> = clauses.iter().map(|clause| scope.spawn(|| fixture.check(*clause))).collect();
             threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| anyhow::bail!("panicked"))).collect()
@@ -134,19 +132,25 @@ fn check_fixtures(clauses: &[Clause]) {
     assert!(violations.is_empty(), "{violations}");
 }
 
+/// Checks sources and sinks whose servers are too slow for this tier.
+pub fn check_all_clauses(fixtures: &[Fixture]) {
+    check_fixtures(fixtures, source_clauses::ALL);
+    check_fixtures(fixtures, sink_clauses::ALL);
+}
+
 #[test]
 fn sources_keep_the_contract() {
-    check_fixtures(source_clauses::ALL);
+    check_fixtures(&fixtures::list(), source_clauses::ALL);
 }
 
 #[test]
 fn sinks_keep_the_contract() {
-    check_fixtures(sink_clauses::ALL);
+    check_fixtures(&fixtures::list(), sink_clauses::ALL);
 }
 
 #[test]
 fn formats_keep_the_contract() {
-    check_fixtures(format_clauses::ALL);
+    check_fixtures(&fixtures::list(), format_clauses::ALL);
 }
 
 #[test]
