@@ -31,7 +31,7 @@ const NO_PRESET: &str = "the model takes an image, but has no preset; give 'pres
 pub struct ImageModel {
     backend: ImageBackend,
     steps: ImageSteps,
-    range: SampleRange,
+    pub range: SampleRange,
     mask: Option<PixelMaskInput>,
     geometry: InputGeometry,
     /// The input's shape. A graph with a fixed batch gets copies of the image.
