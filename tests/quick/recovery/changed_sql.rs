@@ -135,11 +135,16 @@ fn join_with_a_file_reads_it_again_for_another_filter_column_or_table() {
     job.run_until(&sql, &[], "a,2,1", "-2");
 
     let sql = sql.replace("'psi'", "'bar'");
-    let done = job.run_until(&sql, &[], "a,3,1", "pump3");
+    // The join loses nothing, but its earlier results stay as they are.
+    let only_loss = "consent:\n- `Sink(results)` gets only the rows that change from now on: earlier results are neither \
+        rewritten nor removed, and a retraction may not match them\nTo accept";
+    job.assert_refused(&sql, only_loss);
+    let done = job.run_until(&sql, CONSENT, "a,3,1", "pump3");
     assert!(done.stderr.contains("reads its table again"), "{}", done.stderr);
 
     let sql = sql.replace("COALESCE(name", "COALESCE(name || unit");
-    job.run_until(&sql, &[], "a,4,1", "pumpbar4");
+    job.assert_refused(&sql, only_loss);
+    job.run_until(&sql, CONSENT, "a,4,1", "pumpbar4");
 
     let sql = sql.replace("'bar')", "'bar' UNION ALL SELECT room, k, k FROM t)");
     job.run_until(&sql, CONSENT, "a,5,1", "pumpbar5");

@@ -26,7 +26,7 @@ pub struct StopArgs {
     /// Check whether the job can be stopped without stopping it
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// Stop even if sites that run parts of the job are offline. They keep their rows for `efctl resume`; with --drain, those are lost.
+    /// Stop even if sites of the job are offline. They keep their rows for `efctl resume`, except with --drain.
     /// Without --savepoint or --drain, a job that is pending or restarting ends at its last checkpoint
     #[arg(long)]
     force: bool,
