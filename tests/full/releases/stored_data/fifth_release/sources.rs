@@ -30,6 +30,12 @@ fn mqtt_jobs_resume_their_logs_and_sessions() {
         service.wait_state("mqtt", "RUNNING", PATIENCE);
         service.efctl(&["resume", "stopped"]).success();
 
+        // Mosquitto 2.0.11 does not store shared subscriptions.
+        let has_subscribed = |sample: &ResumedSample| {
+            let log = sample.processes[0].tail(usize::MAX);
+            log.contains("$share/group-run/") && log.contains("$share/group-serve/")
+        };
+        assert!(sample.await_condition(has_subscribed));
         client.publish("readings", &Vec::from_iter((81..=100).map(encode_number))).expect("the broker accepts them");
         sample.await_rows(ResumedSample::read_rows);
 
