@@ -23,6 +23,7 @@ pub mod model;
 pub mod model_steps;
 pub mod placement;
 pub mod plan;
+pub mod redaction;
 pub mod rpc;
 pub mod schema;
 pub mod secret;

@@ -51,6 +51,7 @@ mod window;
 mod window_aggregate;
 mod window_assign;
 mod window_join;
+mod withheld;
 pub use crate::connector::SinkGuarantee;
 pub use aggregate::{AggregateCall, AggregateFunction};
 pub use array_aggregate::ArrayAggregate;

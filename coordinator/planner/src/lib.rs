@@ -29,7 +29,9 @@ mod text;
 pub use contract::edition::PlannerEdition;
 pub use contract::inspector::{ModelInspector, descriptor_file_key, module_file_key};
 pub use contract::options::{JobPartSpec, PlanOptions};
-pub use contract::planned::{PlannedJob, list_state_inheritances, predict_state_inheritances};
+pub use contract::planned::{
+    PlannedJob, list_state_inheritances, mentions_restricted_columns, predict_state_inheritances,
+};
 #[cfg(feature = "sql")]
 pub use logical::catalog::{
     CatalogColumn, CatalogTable, CatalogView, ColumnKind, PlannerTable, SqlCatalog, WatermarkClause,
@@ -42,9 +44,11 @@ pub use replace::origins::translate_bridge_origins;
 #[cfg(feature = "sql")]
 pub use run::{list_tables, plan, plan_part, plan_with_notices};
 #[cfg(feature = "sql")]
+pub use text::credentials::{list_credentials, mask_credentials};
+#[cfg(feature = "sql")]
 pub use text::error::{PlannerError, SqlSpan};
 #[cfg(feature = "sql")]
-pub use text::vars::{VariableUse, find_variable_uses};
+pub use text::vars::{VariableUse, find_variable_uses, substitute_variables};
 
 /// The planner's version. Different versions may distribute the same job's operators among tiers differently.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -7,7 +7,7 @@ use crate::bind::bind;
 use crate::contract::edition;
 use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
-use crate::contract::planned::PlannedJob;
+use crate::contract::planned::{PlannedJob, mentions_restricted_columns};
 use crate::logical::catalog::{CatalogTable, SqlCatalog};
 use crate::logical::opaque;
 use crate::lower::{self, LoweredPlan, config};
@@ -64,10 +64,13 @@ pub fn plan_part(
             .map(|table| table.name.clone())
             .collect();
 
-        let LoweredPlan { plan, tiers, bridges, meanings, notices: plan_notices } =
+        let LoweredPlan { mut plan, tiers, bridges, meanings, notices: plan_notices } =
             lower::lower_script(&bound, &options).map_err(|error| opaque::prepare_error_for_display(error, sql))?;
         if options.refuses_unplaced_lookups {
             check_lookups_are_placed(&plan, &bound.catalog)?;
+        }
+        if mentions_restricted_columns(sql, vars) {
+            plan.mark_restricted_columns_covered();
         }
         notices.extend(plan_notices);
         notices.extend(config::list_disabled_checkpoint_notices(&plan));

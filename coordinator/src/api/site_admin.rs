@@ -1,7 +1,6 @@
 //! The gRPC service behind `efctl release`, `efctl upgrade`, `efctl label`, `efctl set` and `efctl logs --site`.
 
 use super::guard;
-use crate::access::ApiCaller;
 use crate::fleet::FleetHub;
 use crate::leader::{LeaderHandle, limits};
 use crate::meta::fleet::{FleetChange, upgrade_state};
@@ -26,13 +25,22 @@ pub struct SiteAdminService {
 }
 
 /// The log lines of sites. They may mention any job, so the caller needs access to all.
-pub fn site_logs(hub: &FleetHub, caller: &ApiCaller, request: &SiteLogsRequest) -> Result<SiteLogLines, Error> {
+pub async fn site_logs(
+    hub: &FleetHub,
+    handle: &LeaderHandle,
+    request: &SiteLogsRequest,
+) -> Result<SiteLogLines, Error> {
     limits::check_name("site", &request.site)?;
-    if caller.jobs.is_empty() {
-        Ok(hub.site_logs(request))
-    } else {
-        Err(Error::new(ErrorCode::Denied, "the logs of sites need a token for all jobs"))
+    if !handle.caller().jobs.is_empty() {
+        return Err(Error::new(ErrorCode::Denied, "the logs of sites need a token for all jobs"));
     }
+
+    let mut logs = hub.site_logs(request);
+    if !logs.lines.is_empty() {
+        let hidden = handle.list_hidden_values().await?;
+        logs.lines.iter_mut().for_each(|line| hidden.hide_in_place(&mut line.message));
+    }
+    Ok(logs)
 }
 
 async fn list_sites(handle: &LeaderHandle) -> Result<Vec<Site>, Error> {
@@ -202,6 +210,6 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
 
     async fn site_logs(&self, request: Request<SiteLogsRequest>) -> Answer<SiteLogLines> {
         let (handle, request) = guard::split_request(&self.handle, request);
-        Ok(Response::new(site_logs(&self.hub, handle.caller(), &request)?))
+        Ok(Response::new(site_logs(&self.hub, &handle, &request).await?))
     }
 }

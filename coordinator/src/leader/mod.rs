@@ -8,6 +8,7 @@ mod driver;
 pub(crate) mod limits;
 mod mailbox;
 mod planning;
+mod redaction;
 pub mod single_job;
 mod site_list;
 mod stores;

@@ -6,8 +6,9 @@ mod tap;
 pub use environment::parse_with_environment;
 pub use tap::{TappedLine, take_tapped_lines, tap};
 
+use ef_proto::redaction::redact_log_line;
 use std::fmt::Display;
-use std::io::Write;
+use std::io::{self, Write};
 use std::sync::OnceLock;
 use tracing::{Level, Subscriber};
 use tracing_subscriber::registry::LookupSpan;
@@ -20,6 +21,21 @@ static SET_LEVEL: OnceLock<Box<dyn Fn(Option<Level>) + Send + Sync>> = OnceLock:
 pub fn set_level(level: Option<Level>) {
     if let Some(set) = SET_LEVEL.get() {
         set(level);
+    }
+}
+
+/// Standard error, without the secrets that this process has seen. `tracing` writes a whole line at a time.
+struct RedactedStderr;
+
+impl Write for RedactedStderr {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut line = String::from_utf8_lossy(bytes).into_owned();
+        redact_log_line(&mut line);
+        io::stderr().write_all(line.as_bytes()).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
     }
 }
 
@@ -54,7 +70,7 @@ impl LogFlags {
         let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(filter_for(level)))));
         // Drop a log line that cannot be written. By default `tracing` reports that failure on standard error, and
         // panics if it cannot write there either.
-        let layer = fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
+        let layer = fmt::layer().with_writer(|| RedactedStderr).log_internal_errors(false);
 
         match self.log_format {
             LogFormat::Text => layer.and_then(tap::TapLayer).with_filter(filter).boxed(),
@@ -72,7 +88,7 @@ impl LogFlags {
     pub fn fatal(self, error: impl Display) {
         match self.log_format {
             // Ignore write errors, because standard error may be closed.
-            LogFormat::Text => drop(writeln!(std::io::stderr(), "error: {error}")),
+            LogFormat::Text => drop(writeln!(io::stderr(), "error: {error}")),
             LogFormat::Json => tracing::error!("{error}"),
         }
     }

@@ -1,5 +1,6 @@
 //! A copy of this process's log lines, for a site that sends them to its parent.
 
+use ef_proto::redaction::redact_log_line;
 use std::fmt::{Debug, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::field::{Field, Visit};
@@ -54,9 +55,12 @@ impl<S: Subscriber> Layer<S> for TapLayer {
 
         let mut fields = Fields::default();
         event.record(&mut fields);
+        let mut message = fields.message + &fields.others;
+        redact_log_line(&mut message);
+
         let mut tap = lock();
         if tap.lines.len() < LINES_MAX {
-            tap.lines.push(TappedLine { level, target, message: fields.message + &fields.others })
+            tap.lines.push(TappedLine { level, target, message })
         } else {
             tap.dropped += 1
         }

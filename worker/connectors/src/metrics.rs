@@ -210,6 +210,9 @@ impl LabelledMetrics {
             clock_lead_ms: None,
         };
 
+        for message in load.first_bad.iter_mut().chain(load.warnings.iter_mut().map(|warning| &mut warning.detail)) {
+            self.metrics.stall_reasons.hide_secrets(message);
+        }
         if Feature::Site.is_built()
             && let Some(withheld) = self.metrics.withheld.get()
         {

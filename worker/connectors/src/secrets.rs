@@ -3,9 +3,13 @@
 //! secret for each connection gets a rotated one.
 
 use crate::error::{Error, ErrorCode, Result};
+use ef_proto::features::CLUSTER;
+use ef_proto::redaction::{MASK, hide_in_logs};
 use ef_proto::secret::{SecretString, SecretTemplate, check_name};
 use std::io::{ErrorKind, Read};
 use std::path::PathBuf;
+
+pub use ef_proto::redaction::HiddenSecrets;
 
 /// Largest size of a secret. A larger file is a mistake.
 const BYTES_MAX: u64 = 64 << 10;
@@ -42,7 +46,17 @@ impl SecretResolver {
         revealed.map(|_| values).map_err(|Failed(error)| error)
     }
 
+    /// Reads a secret, which this process's log hides from now on.
     pub fn value(&self, name: &str) -> Result<String> {
+        let value = self.read_value(name)?;
+        // A standalone binary sends its log nowhere.
+        if CLUSTER {
+            hide_in_logs(&value, MASK);
+        }
+        Ok(value)
+    }
+
+    fn read_value(&self, name: &str) -> Result<String> {
         check_name(name).map_err(|e| Error::invalid(e.to_string()))?;
         let variable = name_variable(name);
         if let Some(path) = self.directory.as_ref().map(|directory| directory.join(name)) {
@@ -73,26 +87,6 @@ impl SecretResolver {
                 Err(Error::new(ErrorCode::NotFound, format!("secret '{name}': {file}, and {variable} is not set")))
             }
         }
-    }
-}
-
-/// Secrets shorter than this are not masked in messages, because they would match ordinary words.
-const HIDDEN_MIN: usize = 4;
-
-/// Values that must not appear in messages. Implements neither Debug nor Display, because it holds them.
-#[derive(Clone, Default)]
-pub struct HiddenSecrets(Vec<String>);
-
-impl HiddenSecrets {
-    pub fn new(values: impl IntoIterator<Item = String>) -> HiddenSecrets {
-        HiddenSecrets(values.into_iter().filter(|value| value.len() >= HIDDEN_MIN).collect())
-    }
-
-    /// The text with `***` in place of each hidden value.
-    pub fn hide(&self, text: &str) -> String {
-        self.0
-            .iter()
-            .fold(text.to_owned(), |text, value| if text.contains(value) { text.replace(value, "***") } else { text })
     }
 }
 

@@ -10,11 +10,13 @@ use crate::error::{Error, Result};
 use crate::secrets::{HiddenSecrets, SecretResolver};
 use ef_proto::connector::TableFormat;
 use ef_proto::connector::{DeferredOptions, OptionError, SITE};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{LookupJoin, Sink, Source};
+use ef_proto::plan::{LookupJoin, Plan, Sink, Source};
+use ef_proto::redaction::{MASK, hide_in_logs};
 use ef_proto::secret::TemplateReference;
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 /// Replaces the references to site labels and secrets in connector options with their values.
@@ -23,16 +25,39 @@ pub(super) struct ConnectorOptionResolver<'a> {
     labels: &'a BTreeMap<String, String>,
     secrets: &'a SecretResolver,
     deferred: &'a [DeferredOptions],
-    /// The secret values substituted so far. They are kept to redact error messages, because connectors do not know
-    /// that they are secrets.
-    substituted_secrets: RefCell<Vec<String>>,
+    /// The job's credentials, and the secret values substituted so far. They are kept to redact error messages, because
+    /// connectors do not know that they are secrets.
+    hidden: RefCell<HiddenSecrets>,
+    has_missing_reference: Cell<bool>,
 }
 
 impl<'a> ConnectorOptionResolver<'a> {
     /// Creates the resolver. `deferred` lists the plan's options that contain references.
     pub fn new(config: &'a WorkerConfig, deferred: &'a [DeferredOptions]) -> ConnectorOptionResolver<'a> {
         let WorkerConfig { site, labels, secrets, .. } = config;
-        ConnectorOptionResolver { site, labels, secrets, deferred, substituted_secrets: RefCell::default() }
+        ConnectorOptionResolver {
+            site,
+            labels,
+            secrets,
+            deferred,
+            hidden: RefCell::default(),
+            has_missing_reference: Cell::new(false),
+        }
+    }
+
+    /// Also hides the credentials that the coordinator has found in the job's SQL and variables, in this process's log too.
+    pub fn with_credentials_of(self, plan: &Plan) -> ConnectorOptionResolver<'a> {
+        if CLUSTER {
+            let credentials = plan.hidden_values();
+            credentials.iter().for_each(|(value, replacement)| hide_in_logs(value, replacement));
+            self.hidden.replace(credentials);
+        }
+        self
+    }
+
+    /// Whether a secret or site label was not found.
+    pub fn has_missing_reference(&self) -> bool {
+        self.has_missing_reference.get()
     }
 
     pub fn resolve_source_options<'s>(&self, id: OperatorId, source: &'s Source) -> Result<Cow<'s, Source>> {
@@ -66,7 +91,7 @@ impl<'a> ConnectorOptionResolver<'a> {
 
     /// Returns the secrets substituted so far, for redacting error messages.
     pub fn secrets_to_redact(&self) -> HiddenSecrets {
-        HiddenSecrets::new(self.substituted_secrets.borrow().iter().cloned())
+        self.hidden.borrow().clone()
     }
 
     fn find_deferred_options(&self, id: OperatorId) -> Option<&'a DeferredOptions> {
@@ -74,10 +99,14 @@ impl<'a> ConnectorOptionResolver<'a> {
     }
 
     fn resolve_reference(&self, reference: TemplateReference<'_>) -> std::result::Result<String, String> {
+        self.look_up_reference(reference).inspect_err(|_| self.has_missing_reference.set(true))
+    }
+
+    fn look_up_reference(&self, reference: TemplateReference<'_>) -> std::result::Result<String, String> {
         match reference {
             TemplateReference::Secret(name) => {
                 let value = self.secrets.value(name).map_err(|error| error.message)?;
-                self.substituted_secrets.borrow_mut().push(value.clone());
+                self.hidden.borrow_mut().add(&value, MASK);
                 Ok(value)
             }
             TemplateReference::Site(name) => match self.labels.get(name) {

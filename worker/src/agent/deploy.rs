@@ -240,7 +240,7 @@ impl<'a> TaskBuilder<'a> {
             context,
             request,
             plan,
-            option_resolver: ConnectorOptionResolver::new(&context.config, deferred_options),
+            option_resolver: ConnectorOptionResolver::new(&context.config, deferred_options).with_credentials_of(plan),
             wiring,
             resources,
             downloaded_states: restored,
@@ -262,10 +262,8 @@ impl<'a> TaskBuilder<'a> {
     fn build_tasks(&mut self) -> std::result::Result<Vec<BuiltTask>, OperatorFailure> {
         let mut tasks = Vec::new();
         for root in self.wiring.list_task_roots() {
-            let (control, task, subtasks) = self.build_task(root).map_err(|error| {
-                let redacted_message = self.option_resolver.secrets_to_redact().hide(&error.message);
-                (root.operator, error.with_message(redacted_message))
-            })?;
+            let (control, task, subtasks) =
+                self.build_task(root).map_err(|error| self.redact_start_failure(root.operator, error))?;
             tasks.push((root, control, task, subtasks));
         }
 

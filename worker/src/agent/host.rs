@@ -29,6 +29,7 @@ use crate::task;
 use activity::DeploymentActivity;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, JobId};
+use ef_proto::placement::Tier;
 use ef_proto::rpc::{self, AgentCommand, WorkerHello, WorkerMessage};
 use heartbeat::CpuSample;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -214,6 +215,7 @@ struct HostLoop<'a> {
     agent_context: AgentContext,
     clock: Arc<ForwardOnlyClock>,
     logs: LogBufferLayer,
+    tier: Tier,
     session: CoordinatorSession,
     agents: BTreeMap<DeploymentId, RunningAgent>,
     recovery: LocalRecovery,
@@ -268,6 +270,7 @@ impl<'a> HostLoop<'a> {
                 bridges: host.bridges,
                 copies: None,
             },
+            tier: host.identity.tier,
             session: CoordinatorSession::new(host.identity),
             last_cpu_sample: CpuSample::measure(&host.clock),
             cpu_millis: 0,

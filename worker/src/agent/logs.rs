@@ -1,10 +1,13 @@
 //! Buffers this process's recent log lines for the coordinator: all warnings and errors, and info lines that belong to
 //! a job. A tracing layer adds them and the heartbeat drains them.
 //!
-//! The buffer is bounded in lines and bytes: on overflow the oldest lines are dropped and counted.
+//! The buffer is bounded in lines and bytes: on overflow the oldest lines are dropped and counted. Lines contain no secrets.
+//! They also quote no rows that must stay in a lower tier than the coordinator's.
 
 use crate::clock::ForwardOnlyClock;
 use crate::connector::sync::lock;
+use ef_proto::features::CLUSTER;
+use ef_proto::redaction::redact_log_line;
 use ef_proto::rpc::LogLine;
 use std::collections::VecDeque;
 use std::fmt::{self, Write};
@@ -22,6 +25,9 @@ const LINES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 256 << 10;
 /// The size limit of one buffered log message; longer ones are truncated.
 const LINE_BYTES_MAX: usize = 4 << 10;
+
+/// The modules whose lines quote no rows: they log only what the coordinator learns anyway.
+const TARGETS_WITHOUT_ROWS: [&str; 3] = ["ef_worker::agent::host", "ef_worker::agent::session", "ef_tls"];
 
 #[derive(Default)]
 struct Buffer {
@@ -51,11 +57,27 @@ fn line_size_bytes(line: &LogLine) -> usize {
 pub struct LogBufferLayer {
     clock: Arc<ForwardOnlyClock>,
     buffer: Arc<Mutex<Buffer>>,
+    /// The ids of the jobs whose rows must not reach the coordinator.
+    restricted_jobs: Arc<Mutex<Vec<String>>>,
 }
 
 impl LogBufferLayer {
     pub fn new(clock: Arc<ForwardOnlyClock>) -> LogBufferLayer {
-        LogBufferLayer { clock, buffer: Arc::default() }
+        LogBufferLayer { clock, buffer: Arc::default(), restricted_jobs: Arc::default() }
+    }
+
+    /// From now on, withholds the lines that could quote a row of this job. That includes those without a job.
+    pub(super) fn withhold_lines_of_job(&self, job: &str) {
+        let mut restricted_jobs = lock(&self.restricted_jobs);
+        if !restricted_jobs.iter().any(|known| known == job) {
+            restricted_jobs.push(job.into());
+        }
+    }
+
+    fn must_withhold_line(&self, target: &str, job: Option<&str>) -> bool {
+        CLUSTER
+            && lock(&self.restricted_jobs).iter().any(|restricted| job.is_none_or(|job| job == restricted))
+            && !TARGETS_WITHOUT_ROWS.iter().any(|harmless| target.starts_with(harmless))
     }
 
     /// Returns the lines logged since the last call and the number of lines dropped. None if there are neither.
@@ -95,12 +117,14 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {
             return;
         }
 
-        let line = LogLine {
-            at_ms: self.clock.wall_ms(),
-            level: level.to_string(),
-            job,
-            message: visitor.into_truncated_message(),
+        let target = event.metadata().target();
+        let message = if self.must_withhold_line(target, job.as_deref()) {
+            format!("a message of `{target}` is withheld, because a job has images or 'residency.columns'")
+        } else {
+            visitor.into_truncated_message()
         };
+
+        let line = LogLine { at_ms: self.clock.wall_ms(), level: level.to_string(), job, message };
         lock(&self.buffer).push(line);
     }
 }
@@ -116,6 +140,9 @@ struct LogLineVisitor {
 impl LogLineVisitor {
     fn into_truncated_message(self) -> String {
         let mut text = self.message + &self.fields;
+        if CLUSTER {
+            redact_log_line(&mut text);
+        }
         if text.len() > LINE_BYTES_MAX {
             text.truncate(text.floor_char_boundary(LINE_BYTES_MAX));
             text.push('…');
@@ -176,6 +203,22 @@ mod tests {
             ("ERROR", Some("b"), "in the span why=text"),
         ];
         assert_eq!((lines, lost), (expected.to_vec(), 0));
+    }
+
+    #[test]
+    fn lines_that_could_quote_a_restricted_row_are_withheld() {
+        let logs = LogBufferLayer::new(Arc::new(ForwardOnlyClock::new()));
+        logs.withhold_lines_of_job("cars");
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(logs.clone()), || {
+            tracing::warn!(job = "cars", "B-XY 12");
+            tracing::warn!("B-XY 12");
+            tracing::warn!(job = "pumps", "pump 7");
+            tracing::info!(target: "ef_worker::agent::host", job = "cars", "starts");
+        });
+
+        let (lines, _) = logs.take().expect("four lines");
+        assert!(lines[..2].iter().all(|line| line.message.contains("is withheld") && !line.message.contains("B-XY")));
+        assert_eq!([&lines[2].message, &lines[3].message], ["pump 7", "starts"]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use ef_proto::placement::Tier;
 use ef_proto::plan::{Plan, StateInheritance};
 use ef_proto::state_transfer::StateOrigin;
 use ef_proto::wire::generated::control;
+use std::collections::BTreeMap;
 
 /// The planner's result: the plan of a job or, if the job is divided among tiers, of the operators that run in one tier
 /// and site.
@@ -57,6 +58,12 @@ impl PlannedJob {
             meanings: serde_json::from_str(&meanings).map_err(|error| undecodable_plan_error(&error))?,
         })
     }
+}
+
+/// Whether a job may have `'residency.columns'`, which plans do not keep. A false match, as in a comment, errs on the safe
+/// side.
+pub fn mentions_restricted_columns(sql: &str, vars: &BTreeMap<String, String>) -> bool {
+    vars.values().map(String::as_str).chain([sql]).any(|text| text.contains("residency.columns"))
 }
 
 /// When a job's SQL changes from `old` to `new`, lists the operators that do not simply restore the state under their

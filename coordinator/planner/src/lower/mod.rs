@@ -28,8 +28,8 @@ use ef_proto::ids::OperatorId;
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::{Guard, OperatorKind, Plan, PlanEdge, PlanOperator};
 use graph::{FillerColumn, NodeId, OperatorGraph, id, labels, narrow, time_zone};
-use place::cut;
 use place::images::adapt;
+use place::{cut, withheld};
 use relation::RelationLowering;
 use relation::sink::SinkLowering;
 use relation::source::SourceLowering;
@@ -83,7 +83,7 @@ fn lower_job(script: &BoundScript, options: &PlanOptions, filler: FillerColumn) 
         statement_spans: &statement_spans,
     };
     // Row samples and error messages must not show values that have to stay in their tier.
-    let withheld_reports = adapt::list_withheld_reports(&graph, &ids, &rules)?;
+    let withheld_reports = withheld::list_withheld_reports(&graph, &rules)?;
     let mut part = cut::extract_job_part(graph, ids.clone(), &rules, options.cut.as_ref())?;
     relation::final_answer::check_sorted_inputs_end(&part.graph)?;
     narrow::prune_unread_row_fields(&mut part.graph);
@@ -99,9 +99,7 @@ fn lower_job(script: &BoundScript, options: &PlanOptions, filler: FillerColumn) 
         .filter(|deferred| operators.iter().any(|operator| operator.id == deferred.operator))
         .collect();
     let mut plan = assemble_plan(script, &settings, operators, edges, deferred_options);
-    for reports in &withheld_reports {
-        reports.add_to_plan(&mut plan);
-    }
+    withheld::add_withheld_reports(&mut plan, &ids, &withheld_reports);
 
     validate_plan(&plan)?;
 

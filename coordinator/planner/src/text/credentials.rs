@@ -1,4 +1,5 @@
-//! Masks the credentials in the line of SQL that an error quotes, because errors end up in logs and tickets.
+//! Finds the credentials in SQL by the keys of their options and URL parameters, and masks them. Errors, which quote a line
+//! of SQL, end up in logs and tickets, and viewers can read a job's SQL.
 
 /// The endings of the keys of options and URL parameters that hold a credential.
 const CREDENTIAL_KEY_ENDINGS: [&str; 12] = [
@@ -16,6 +17,21 @@ const CREDENTIAL_KEY_ENDINGS: [&str; 12] = [
     "keystore.key",
 ];
 
+/// The names of URL parameters that hold a credential, although an option with such a name does not.
+const CREDENTIAL_PARAMETERS: [&str; 7] = ["auth", "code", "key", "pass", "pwd", "sig", "signature"];
+
+/// The credentials in SQL, as they are written there.
+pub fn list_credentials(sql: &str) -> Vec<String> {
+    let masked = mask_credentials(sql);
+    let characters: Vec<(char, bool)> = sql.chars().zip(masked.chars().map(|shown| shown == '*')).collect();
+
+    characters
+        .split(|(_, is_masked)| !is_masked)
+        .filter(|run| run.iter().any(|(character, _)| *character != '*'))
+        .map(|run| run.iter().map(|(character, _)| character).collect())
+        .collect()
+}
+
 /// Returns a line of `sql`, counted from 1, without its credentials. Their keys may be on earlier lines.
 pub fn quote_masked_line(sql: &str, line_number: usize) -> String {
     let line_end = sql.split_inclusive('\n').take(line_number).map(str::len).sum();
@@ -25,7 +41,7 @@ pub fn quote_masked_line(sql: &str, line_number: usize) -> String {
 }
 
 /// Replaces each character of a credential with `*`, so that columns keep their positions. The SQL may be invalid.
-fn mask_credentials(sql: &str) -> String {
+pub fn mask_credentials(sql: &str) -> String {
     let parts: Vec<&str> = sql.split('\'').collect();
     let mut masked_parts = Vec::with_capacity(parts.len());
     let mut credential_index = None;
@@ -81,9 +97,14 @@ fn mask_url_parameters(text: &str) -> String {
 
 fn mask_url_parameter(parameter: &str) -> String {
     match parameter.split_once('=') {
-        Some((name, value)) if is_credential_key(&name.replace('_', "-")) => format!("{name}={}", mask_value(value)),
+        Some((name, value)) if is_credential_parameter(name) => format!("{name}={}", mask_value(value)),
         _ => parameter.to_owned(),
     }
+}
+
+fn is_credential_parameter(name: &str) -> bool {
+    is_credential_key(&name.replace('_', "-"))
+        || CREDENTIAL_PARAMETERS.iter().any(|known| name.eq_ignore_ascii_case(known))
 }
 
 fn mask_url_password(text: &str) -> String {
@@ -142,6 +163,13 @@ mod tests {
             lines,
             ["-- it's a key", "'password' =", "  '**', 'tls.key.pem' = '*****", "**", "***', wrong", ");", ""]
         );
+    }
+
+    #[test]
+    fn credentials_are_listed() {
+        let sql = "SELECT * FROM t; WITH ('url' = 'http://me:a*b@h/?key=cd&n=1', 'headers.Authorization' = 'Bearer é')";
+
+        assert_eq!(list_credentials(sql), ["a*b", "cd", "Bearer é"]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 mod arrow_names;
 pub mod build;
-mod credentials;
+pub mod credentials;
 pub mod diagnose;
 pub mod error;
 pub mod interval;

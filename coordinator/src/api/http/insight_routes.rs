@@ -52,7 +52,7 @@ pub async fn site_logs(
     #[cfg(feature = "cluster")]
     if let Some(hub) = &context.api_config.fleet {
         let request = SiteLogsRequest { site, after: 0, tail: 200 };
-        return respond_with_json(async { crate::api::site_admin::site_logs(hub, handle.caller(), &request) }).await;
+        return respond_with_json(crate::api::site_admin::site_logs(hub, &handle, &request)).await;
     }
     Ok(Json(SiteLogLines::default()))
 }

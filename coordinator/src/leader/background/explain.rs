@@ -48,6 +48,18 @@ pub async fn render_job_plans(
     split_context: Option<&TierSplitContext>,
     format: &str,
 ) -> Result<String> {
+    let text = render_plans_of_locations(input, options, local_plan, split, split_context, format).await?;
+    Ok(input.hide_credentials(text))
+}
+
+async fn render_plans_of_locations(
+    input: &PlanInput,
+    options: &PlanOptions,
+    local_plan: &Plan,
+    split: Option<&TierSplit>,
+    split_context: Option<&TierSplitContext>,
+    format: &str,
+) -> Result<String> {
     let (Some(split), Some(TierSplitContext { cut, sites, .. })) = (split, split_context) else {
         return render_plan(local_plan, format);
     };

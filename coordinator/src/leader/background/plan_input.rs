@@ -9,6 +9,7 @@
 use super::{Result, STORED_INPUT_BYTES_MAX};
 use crate::leader::limits::check_size;
 use crate::leader::planning::PlannerBackend;
+use crate::leader::redaction::Audience;
 use crate::manifests::savepoint;
 use crate::meta::{JobRecord, hex};
 use crate::planner::{JobPartSpec, PlanOptions, PlannedJob, PlannerEdition, bridges};
@@ -160,7 +161,16 @@ impl PlanInput {
         let sql = self.sql.clone();
         let vars = self.vars.clone();
         let models = self.models.clone();
-        self.planner.plan(PlanRequest { sql, vars, models, options }).await
+        let planned = self.planner.plan(PlanRequest { sql, vars, models, options }).await;
+        planned.map_err(|error| error.with_message(self.hide_credentials(error.message.clone())))
+    }
+
+    /// For text that is returned to an operator, who may not be the one that gave the variables.
+    pub fn hide_credentials(&self, mut text: String) -> String {
+        if CLUSTER {
+            Audience::Operator.list_hidden_values(&self.sql, &self.vars).hide_in_place(&mut text);
+        }
+        text
     }
 }
 

@@ -23,6 +23,7 @@ use crate::meta::fleet::{FleetChange, FleetState};
 use crate::meta::group::GroupChange;
 use crate::meta::{ClusterMetadata, JobOwnership, OwnedSubmission};
 use ef_proto::ids::JobId;
+use ef_proto::redaction::HiddenSecrets;
 use ef_proto::rpc::SinkBacklog;
 use ef_proto::wire::generated::access::{self, Token};
 use ef_proto::wire::generated::control::*;
@@ -266,6 +267,7 @@ pub enum LeaderResponse {
     ApplyDecision(Box<ApplyDecision>),
     Names(Vec<String>),
     HasResidencyRules(bool),
+    HiddenValues(HiddenSecrets),
     Fleet(Box<FleetState>),
     Done,
     Events {
@@ -520,6 +522,9 @@ typed_calls! {
     fn has_residency_rules() -> bool,
         sends ManagementRequest::HasResidencyRules.into(),
         expects LeaderResponse::HasResidencyRules(response) => response;
+    fn list_hidden_values() -> HiddenSecrets,
+        sends ManagementRequest::HiddenValues.into(),
+        expects LeaderResponse::HiddenValues(response) => response;
     fn report_site_releases(releases: BTreeMap<String, SiteRelease>) -> (),
         sends ManagementRequest::SiteReleases(releases).into(),
         expects _ => ();

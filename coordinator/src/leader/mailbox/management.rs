@@ -45,6 +45,8 @@ pub enum ManagementRequest {
     ChangeFleet(Box<FleetChange>),
     /// Asks whether any job has a table with `'residency.columns'`, whose values must not leave their tier.
     HasResidencyRules,
+    /// Asks for the values of all jobs that the caller must not see.
+    HiddenValues,
     /// Reports which releases these sites run.
     SiteReleases(BTreeMap<String, SiteRelease>),
 }

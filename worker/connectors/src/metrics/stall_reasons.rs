@@ -62,6 +62,11 @@ impl StallReasons {
         StallReasons(Arc::new(Shared { clock: Some(clock), hidden, known: Mutex::default() }))
     }
 
+    /// Hides the subtask's secrets in another message than a stall reason.
+    pub(super) fn hide_secrets(&self, message: &mut String) {
+        self.0.hidden.hide_in_place(message);
+    }
+
     fn now_ms(&self) -> u64 {
         self.0.clock.as_ref().map_or(0, |clock| clock().max(0) as u64)
     }

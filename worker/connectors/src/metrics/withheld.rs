@@ -1,13 +1,11 @@
-//! Keeps messages on this machine if they may quote an image that must stay here. They are logged instead of reported, and a
-//! site that runs such a job does not forward its log.
+//! Keeps messages on this machine if they may quote an image or a column that must stay here. They are logged instead of
+//! reported, and a site or worker that runs such a job does not forward its log.
 
 use crate::sync::lock;
+use ef_proto::plan::Plan;
 use ef_proto::rpc::{SubtaskLoad, SubtaskStallKind};
 use std::collections::VecDeque;
 use std::sync::Mutex;
-
-const NOTICE: &str =
-    "the message may quote an image, so it is only in the log of the site or worker ('residency.images')";
 
 /// Each heartbeat repeats its messages. This many are remembered, so that they are logged once.
 const LOGGED_MAX: usize = 256;
@@ -25,7 +23,7 @@ impl WithheldMessages {
     }
 
     pub fn replace_message(&self, message: &mut String) {
-        let message = std::mem::replace(message, NOTICE.into());
+        let message = std::mem::replace(message, Plan::WITHHELD_NOTICE.into());
         let mut logged = lock(&self.logged);
         if !logged.contains(&message) {
             tracing::warn!(operator = self.operator, "{message}");

@@ -2,7 +2,7 @@
 //! with many small jobs, source tasks soon move from their threads to the pool.
 //!
 //! The agent controls the tasks and forwards errors to the coordinator. So secrets are removed from a message first. An
-//! error is *private* if it may quote an image that must stay at this edge site; its message is only logged locally.
+//! error is *private* if it may quote an image or a column that must stay in this tier; its message is only logged locally.
 
 use super::{BuiltTask, OperatorFailure, StartedTask, TaskBuilder};
 use crate::error::{Error, ErrorCode, ErrorKind};
@@ -72,6 +72,21 @@ impl TaskBuilder<'_> {
             return Err((root.operator, Error::new(ErrorCode::Unavailable, message)));
         }
         Ok(StartedTask { control, subtasks, metrics, has_any_exited })
+    }
+
+    /// Prepares the error of a task that could not be built. It can quote rows only from the state that was restored.
+    pub(super) fn redact_start_failure(&self, root: OperatorId, mut error: Error) -> OperatorFailure {
+        self.option_resolver.secrets_to_redact().hide_in_place(&mut error.message);
+
+        if Feature::Site.is_built() && self.request.restore.is_some() && !self.option_resolver.has_missing_reference() {
+            let private_operators = self.list_operators_with_private_errors();
+            let tasks = self.plan.tasks();
+            let mut operators = tasks.of(root).into_iter().flat_map(|task| &task.operators);
+            if let Some(operator) = operators.find(|operator| private_operators.contains(operator)) {
+                withhold_message_if_private(&mut error, *operator, &private_operators);
+            }
+        }
+        (root, error)
     }
 
     /// The operators whose error messages must not leave this machine.

@@ -8,9 +8,20 @@ use crate::agent::run::{AgentContext, DeploymentAgent};
 use crate::agent::session;
 use crate::clock::DeploymentClock;
 use crate::connector::sync::lock;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::DeploymentId;
+use ef_proto::placement::Tier;
+use ef_proto::plan::Plan;
 use ef_proto::rpc::{self, AgentCommand, DeployRequest};
 use std::sync::Arc;
+
+/// Only the coordinator of a higher tier constrains operators to the tier in which their rows must stay. A site does not.
+fn has_rows_to_keep_from_coordinator(request: &DeployRequest, worker_tier: Tier) -> bool {
+    worker_tier < Tier::Cloud
+        && Plan::decode(&request.plan).is_ok_and(|plan| {
+            plan.operators.iter().any(|op| op.constraint.tier.is_some() && plan.has_withheld_errors(op.id))
+        })
+}
 
 impl HostLoop<'_> {
     pub(super) fn start_agent(&mut self, id: DeploymentId, request: Box<DeployRequest>) -> Option<session::Event> {
@@ -19,6 +30,9 @@ impl HostLoop<'_> {
         let region = id.region;
         let incarnation = id.incarnation;
         tracing::info!(job = %id.job, region, %incarnation, slots = request.slots, "a deployment starts");
+        if CLUSTER && has_rows_to_keep_from_coordinator(&request, self.tier) {
+            self.logs.withhold_lines_of_job(&id.job.0);
+        }
 
         let copies = self.recovery.claim_job_copies(&id.job, self.clock.steady_ms());
         let clock = Arc::new(DeploymentClock::new(self.agent_context.clock.clone()));

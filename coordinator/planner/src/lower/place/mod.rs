@@ -21,6 +21,7 @@ pub mod row_time;
 mod solver;
 pub mod tiers;
 pub mod uplink;
+pub mod withheld;
 
 use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, phases};
 use crate::bind::bound::BoundInsert;

@@ -13,14 +13,13 @@ use super::restrictions::{RestrictedValue, RestrictionTracer};
 use super::{DividedJob, PlacementRules, list_feeding_ports};
 use crate::bind::bound::{BoundInsert, InsertTarget};
 use crate::logical::catalog::CatalogTable;
-use crate::lower::graph::{NodeId, OperatorGraph, OutputPort};
+use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::diagnose::first_column_span;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_expr::LogicalPlan;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{EdgeOutput, OperatorKind};
-use ef_proto::schema::OP_COLUMN;
+use ef_proto::plan::OperatorKind;
 use std::collections::BTreeSet;
 
 /// Rejects a job that sends a value derived from `'residency.columns'` out of its tier, to an operator or table in a
@@ -42,28 +41,6 @@ pub fn check_column_residency(
         checker.tracer.trace_next_node(node)?;
     }
     Ok(())
-}
-
-/// For each operator, the output columns that its workers must not show to a coordinator in a higher tier.
-pub fn list_private_columns(graph: &OperatorGraph, rules: &PlacementRules) -> Result<Vec<Vec<usize>>, PlannerError> {
-    let mut private_columns = vec![Vec::new(); graph.nodes.len()];
-    if rules.residency.values().all(|residency| residency.columns.is_empty()) {
-        return Ok(private_columns);
-    }
-
-    let mut tracer = RestrictionTracer::new(graph, rules);
-    for (index, node) in graph.nodes.iter().enumerate() {
-        tracer.trace_next_node(node)?;
-        let values = tracer.list_port_restrictions(OutputPort { node: NodeId(index), output: EdgeOutput::Main });
-        for (column, value) in values.into_iter().enumerate() {
-            let tier = value.and_then(|value| tracer.declared_tier(value.source));
-            let is_row_kind = node.schema.fields.get(column).is_some_and(|field| field.name == OP_COLUMN);
-            if !is_row_kind && tier.is_some_and(|tier| rules.options.has_remote_workers(tier)) {
-                private_columns[index].push(column);
-            }
-        }
-    }
-    Ok(private_columns)
 }
 
 struct ResidencyChecker<'a> {

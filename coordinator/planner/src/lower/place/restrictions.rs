@@ -120,7 +120,7 @@ impl<'a> RestrictionTracer<'a> {
 
     /// The values in an operator's input that must not leave their tier (`'residency.columns'`), merged over all of the
     /// input's edges.
-    fn list_input_restrictions(&self, node: &GraphNode, input: usize) -> RestrictedColumns {
+    pub fn list_input_restrictions(&self, node: &GraphNode, input: usize) -> RestrictedColumns {
         node.inputs[input]
             .iter()
             .map(|port| self.list_port_restrictions(*port))

@@ -46,6 +46,32 @@ fn refusal(sql: &str) -> Option<PlannerError> {
     refused.into_iter().next().flatten()
 }
 
+#[test]
+fn errors_are_withheld_where_they_may_quote_a_restricted_value() {
+    let list_private = |query: &str, options: PlanOptions| {
+        let plan = plan_part(&text(query, ""), &BTreeMap::new(), options, &AnyModel).expect("accepted").plan;
+        assert!(plan.covers_restricted_columns());
+        let private = plan.operators.iter().filter(|operator| plan.has_withheld_errors(operator.id));
+        private.map(|operator| operator.name.split('(').next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
+    };
+    let on_workers = || PlanOptions { is_for_cluster: true, parallelism: Some(2), ..PlanOptions::default() };
+
+    let filtered = "INSERT INTO above (t) SELECT lane FROM cars WHERE CAST(plate AS INT) > 0";
+    assert_eq!(list_private(filtered, on_workers()), ["Source", "Calc"]);
+    assert_eq!(list_private("INSERT INTO above (t) SELECT UPPER(lane) FROM cars", on_workers()), ["Source"]);
+    assert_eq!(list_private("INSERT INTO below (t) SELECT short FROM cars", on_workers()), ["Source", "Sink"]);
+    assert!(list_private(filtered, PlanOptions::default()).is_empty(), "one process reports to nobody");
+
+    let summed = windows("lane, SUM(speed), COUNT(*)", "lane, ", "").replace("above", "below");
+    let private = list_private(&summed, on_workers());
+    assert_eq!(private.iter().filter(|name| name.contains("Window")).count(), 2, "both phases: {private:?}");
+
+    let at_site = part_of(&text(filtered, ""), &TIERS, PLACES[0]).expect("accepted").plan;
+    for operator in &at_site.operators {
+        assert_eq!(at_site.has_withheld_errors(operator.id), !operator.kind.is_bridge(), "{}", operator.name);
+    }
+}
+
 const MIN_ROWS: &str = ", 'residency.min-rows' = '10'";
 
 #[test]

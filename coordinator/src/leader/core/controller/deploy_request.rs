@@ -3,11 +3,14 @@
 
 use super::JobController;
 use crate::leader::core::job::plans::receives_from_sites;
+use crate::leader::core::job::residency::{has_uncovered_columns, withhold_errors_of_lower_tiers};
+use crate::leader::redaction::Audience;
 use ef_proto::checkpoint::{Manifest, pack};
 use ef_proto::connector::SourceConnector;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::WorkerId;
 use ef_proto::plan::{ON_TRIAL, OperatorKind, Plan};
+use ef_proto::redaction::{HiddenSecrets, MASK};
 use ef_proto::rpc::{AgentCommand, DeployRequest, RegionPlacement};
 use ef_proto::state_transfer::plan_state_transfer;
 use std::collections::BTreeMap;
@@ -65,19 +68,51 @@ impl JobController<'_> {
             && self.context.workers.iter().all(|(_, worker)| worker.hello.reads_packs || worker.is_lost)
     }
 
+    /// The credentials that workers must hide. None if there are none, or if the only user has just given them.
+    fn list_credentials_in_plan(&self) -> Option<HiddenSecrets> {
+        if !CLUSTER || self.context.config.is_single_job_process() {
+            return None;
+        }
+
+        let job = self.context.job;
+        let credentials = Audience::Operator.list_hidden_values(&job.sql, &job.vars);
+        credentials.iter().next()?;
+
+        // A worker must not learn a value only in order to hide it. The spellings of one value share their replacement.
+        let plan = String::from_utf8_lossy(&job.plan);
+        let used: Vec<&str> =
+            credentials.iter().filter(|(value, _)| plan.contains(value)).map(|(_, replacement)| replacement).collect();
+        let mut hidden = HiddenSecrets::default();
+        for (value, replacement) in credentials.iter() {
+            if plan.contains(value) || (replacement != MASK && used.contains(&replacement)) {
+                hidden.add(value, replacement);
+            }
+        }
+        Some(hidden)
+    }
+
     /// Adds to the stored plan whether the job's SQL can still be rolled back, whether small state files are packed,
-    /// and which sites its windows wait for.
+    /// which sites its windows wait for, and what its workers must not report.
     fn encode_plan_for_workers(&self) -> Vec<u8> {
         let job = self.context.job;
         let is_on_trial = self.context.can_roll_back_revision();
         let has_sites = job.part.is_some();
         let writes_packs = CLUSTER && self.should_write_packs();
-        let needs_additions = is_on_trial || has_sites || writes_packs;
+        let is_uncovered =
+            !self.context.config.is_single_job_process() && has_uncovered_columns(job, &self.execution.plan);
+        let credentials = self.list_credentials_in_plan();
+        let needs_additions = is_on_trial || has_sites || writes_packs || is_uncovered || credentials.is_some();
         if !needs_additions {
             return job.plan.clone();
         }
         let Ok(mut plan) = Plan::decode(&job.plan) else { return job.plan.clone() };
 
+        if is_uncovered {
+            withhold_errors_of_lower_tiers(&mut plan, job, self.context.config.tier);
+        }
+        if let Some(credentials) = &credentials {
+            plan.set_hidden_values(credentials);
+        }
         if writes_packs {
             plan.config.insert(pack::WRITES_PACKS.into(), "true".into());
         }

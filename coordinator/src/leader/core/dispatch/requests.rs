@@ -7,7 +7,7 @@
 
 use crate::leader::core::requests::is_forced_stop_of_undeployed_job;
 use crate::leader::core::sites::find_sql_for_site;
-use crate::leader::core::views::{find_operator_by_id, savepoint_to_wire, select_tables};
+use crate::leader::core::views::{find_operator_by_id, select_tables};
 use crate::leader::core::{LeaderCore, RequestId};
 use crate::leader::mailbox::{InsightQuery, InsightResponse, LeaderRequest, LeaderResponse, ManagementRequest};
 use crate::meta::access::AccessChange;
@@ -86,7 +86,7 @@ impl LeaderCore {
             LeaderRequest::DescribeCheckpoint(request) => return handler.describe_checkpoint(request),
             LeaderRequest::CreateSavepoint(request) => return handler.create_savepoint(request),
             LeaderRequest::GetSavepoint(request) => {
-                LeaderResponse::Savepoint(savepoint_to_wire(view.find_savepoint(&request.savepoint)?))
+                LeaderResponse::Savepoint(view.summarize_savepoint(view.find_savepoint(&request.savepoint)?))
             }
             LeaderRequest::ListSavepoints(request) => LeaderResponse::Savepoints(view.list_savepoints(&request.job)?),
             LeaderRequest::DescribeSavepoint(request) => return handler.describe_savepoint(request),
@@ -218,6 +218,9 @@ impl LeaderCore {
             }
             ManagementRequest::HasResidencyRules => {
                 LeaderResponse::HasResidencyRules(view.has_job_with_residency_rules())
+            }
+            ManagementRequest::HiddenValues => {
+                LeaderResponse::HiddenValues(view.list_hidden_values(view.meta.jobs.values()))
             }
             ManagementRequest::SiteReleases(releases) => {
                 self.upgrades.record_site_releases(releases);

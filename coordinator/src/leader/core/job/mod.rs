@@ -17,6 +17,7 @@ pub mod notices;
 pub mod plans;
 pub mod prefetch;
 pub mod regions;
+pub mod residency;
 mod restore_point;
 pub mod sharing;
 pub mod stall_detection;

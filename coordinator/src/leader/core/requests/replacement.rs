@@ -32,10 +32,12 @@ impl<'a> RequestHandler<'a> {
         }
 
         if let Some(revision) = find_revision_identical_to_request(job, &request) {
+            let mut plan = plan::text(&Plan::decode(&job.plan)?);
+            self.view.redact_texts(job, [&mut plan]);
             self.reply(LeaderResponse::Submit(SubmitResponse {
                 job: job.id.0.clone(),
                 name: job.name.clone(),
-                plan: plan::text(&Plan::decode(&job.plan)?),
+                plan,
                 revision,
                 unchanged: true,
                 ..SubmitResponse::default()

@@ -74,6 +74,7 @@ impl ClusterView<'_> {
         if job.job_id_at_parent().is_some() {
             findings.iter_mut().for_each(refer_changes_to_parent);
         }
+        self.redact_findings(job, &mut findings);
         findings
     }
 
@@ -184,7 +185,9 @@ impl ClusterView<'_> {
                 let has_recovered =
                     job.latest_checkpoint().is_some_and(|checkpoint| checkpoint.completed_at_ms > failures.last_ms);
                 if accepts_tasks && has_recovered {
-                    findings.insert(worker, describe_failing_worker(worker, failures, job));
+                    let mut finding = describe_failing_worker(worker, failures, job);
+                    self.redact_texts(job, [&mut finding.text]);
+                    findings.insert(worker, finding);
                 }
             }
         }

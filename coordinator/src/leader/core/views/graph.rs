@@ -79,6 +79,9 @@ impl ClusterView<'_> {
             let busy_share = busy_shares.get(&operator.id).copied();
             graph.operators.push(build_graph_operator(operator, &plan, execution, rates, busy_share));
         }
+
+        let operators = graph.operators.iter_mut().map(|operator| &mut operator.description);
+        self.redact_texts(job, operators.chain(graph.edges.iter_mut().map(|edge| &mut edge.description)));
         Ok(graph)
     }
 

@@ -2,11 +2,12 @@
 
 use super::ClusterView;
 use super::job_lookup::find_operator_by_id;
+use crate::failure::JobFailure;
 use crate::insight::{failures, sites};
 use crate::leader::mailbox::{InsightQuery, InsightResponse};
-use crate::meta::JobRecord;
+use crate::meta::{EventDetail, JobRecord};
 use ef_proto::error::Error;
-use ef_proto::wire::generated::control::{Failures, Fleet, LogLines, TableColumn, TableRows, Traces};
+use ef_proto::wire::generated::control::{Failures, Fleet, LogLines, TableColumn, TableRows, Trace, Traces};
 
 const LOG_LINES_MAX: usize = 500;
 
@@ -25,9 +26,7 @@ impl<'a> ClusterView<'a> {
             InsightQuery::Results { job, table } => {
                 InsightResponse::Results(self.collect_results(self.find_job(job)?, table, now)?)
             }
-            InsightQuery::Failures { job } => InsightResponse::Failures(Failures {
-                failures: failures::list_failures_from_events(&self.find_job(job)?.events),
-            }),
+            InsightQuery::Failures { job } => InsightResponse::Failures(self.list_job_failures(self.find_job(job)?)),
             InsightQuery::Logs { job } => {
                 let any_worker = "";
                 let after_sequence = 0;
@@ -49,6 +48,22 @@ impl<'a> ClusterView<'a> {
         })
     }
 
+    fn list_job_failures(&self, job: &JobRecord) -> Failures {
+        // Redact the events first, because their messages are then split into causes.
+        let mut events = job.events.clone();
+        let mut texts = Vec::new();
+        for event in &mut events {
+            texts.push(&mut event.message);
+            if let Some(EventDetail::Failed { failure, .. }) = &mut event.detail {
+                let JobFailure { message, detail } = &mut **failure;
+                texts.extend([message, &mut detail.error]);
+            }
+        }
+
+        self.redact_texts(job, texts);
+        Failures { failures: failures::list_failures_from_events(&events) }
+    }
+
     /// The timing traces of these jobs' checkpoints and changes.
     fn collect_traces(
         &self,
@@ -58,12 +73,10 @@ impl<'a> ClusterView<'a> {
         let mut traces = Vec::new();
         for job in jobs {
             if let Some(execution) = self.executions.get(&job.id) {
-                traces.extend(execution.diagnostics.traces().export_traces(
-                    &job.id,
-                    &job.name,
-                    &execution.plan,
-                    &accepts_end_ms,
-                ));
+                let first = traces.len();
+                let recorded = execution.diagnostics.traces();
+                traces.extend(recorded.export_traces(&job.id, &job.name, &execution.plan, &accepts_end_ms));
+                self.redact_texts(job, traces[first..].iter_mut().map(|trace: &mut Trace| &mut trace.error));
             }
         }
         Traces { traces }

@@ -5,14 +5,16 @@
 //! field `part`) records how it is divided among tiers, and the id by which sites know it.
 
 use super::ClusterView;
+use super::redaction::list_loss_texts;
 use super::sites::{list_broadcast_table_copies, unsent_backlog};
 use super::workers::find_worker_of_subtask;
-use crate::access::{CallerRole, UserRole};
 use crate::leader::core::job::JobExecution;
 use crate::leader::core::job::metrics::sum_counters;
 use crate::leader::core::job::plans::highest_parallelism;
+use crate::leader::core::job::residency::withhold_stored_messages;
 use crate::leader::core::tier_split::tier_split_to_wire;
 use crate::leader::mailbox::LeaderResponse;
+use crate::leader::redaction::Audience;
 use crate::manifests::summarize_operator_state;
 use crate::meta::{JobEventRecord, JobRecord, JobState, ReplacementStage, ReplacementStatus};
 use crate::stall::{self, StallKind, StallReason};
@@ -22,12 +24,11 @@ use ef_proto::error::Error;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{OperatorId, WorkerId};
 use ef_proto::plan::{self, Plan, PlanOperator, TaskGraph};
-use ef_proto::secret::looks_like_credential;
 use ef_proto::wire::generated::control::{
     CheckpointCounts, Holding, Holdings, Job, JobDescription, JobEvent, ListJobsResponse, OperatorStatus,
     PathGuarantee, Replacement,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Number of recent events in a job's description. `efctl events` shows all retained events.
 const RECENT_EVENTS: usize = 20;
@@ -90,7 +91,13 @@ impl ClusterView<'_> {
 
         if let Some(execution) = self.executions.get(&job.id) {
             add_metrics_to_summary(&mut summary, job, execution);
+            withhold_stored_messages(&mut summary, job, &execution.plan);
         }
+
+        let Job { reason, cause, replacement, losses, .. } = &mut summary;
+        let other_texts =
+            losses.iter_mut().flat_map(list_loss_texts).chain(replacement.iter_mut().map(|new| &mut new.reason));
+        self.redact_texts(job, other_texts.chain([reason, cause]));
         summary
     }
 
@@ -149,7 +156,9 @@ impl ClusterView<'_> {
 
         let last_completed = job.latest_checkpoint().map(|checkpoint| checkpoint.epoch);
 
-        Ok(JobDescription {
+        let audience = Audience::of(self.caller);
+
+        let mut description = JobDescription {
             job: Some(self.summarize_job(job)),
             plan: plan::text(&plan),
             guarantees,
@@ -160,31 +169,26 @@ impl ClusterView<'_> {
                 .collect(),
             checkpoints: Some(checkpoints),
             events: job.events.iter().rev().take(RECENT_EVENTS).rev().map(job_event_to_wire).collect(),
-            sql: job.sql.clone(),
-            vars: self.list_variables_visible_to_caller(job),
+            sql: audience.show_sql(&job.sql),
+            vars: audience.list_visible_variables(&job.sql, &job.vars),
             config: plan.config.clone(),
             restored_from: job.restored_from.clone(),
             backlog: execution.and_then(unsent_backlog).as_ref().map(Into::into),
             slowest: execution.and_then(|execution| execution.metrics.slowest_checkpoint_task(last_completed)).cloned(),
-        })
-    }
+        };
 
-    /// The variables that the caller needs to edit a job's SQL. Credentials belong in `${secret:…}`, but may be here.
-    fn list_variables_visible_to_caller(&self, job: &JobRecord) -> BTreeMap<String, String> {
-        if !matches!(self.caller.right, CallerRole::Local | CallerRole::Person(UserRole::Operator | UserRole::Admin)) {
-            return BTreeMap::new();
-        }
-
-        job.vars
-            .iter()
-            .filter(|(name, value)| !looks_like_credential(name, value))
-            .map(|(name, value)| (name.clone(), value.clone()))
-            .collect()
+        let JobDescription { plan, guarantees, events, config, .. } = &mut description;
+        let remarks = guarantees.iter_mut().flat_map(|path| [&mut path.weakest_link, &mut path.remedy]);
+        let messages = events.iter_mut().map(|event| &mut event.message);
+        self.redact_texts(job, remarks.chain(messages).chain(config.values_mut()).chain([plan]));
+        Ok(description)
     }
 
     pub fn list_job_events(&self, id_or_name: &str, after_sequence: u64) -> Result<LeaderResponse, Error> {
         let job = self.find_job(id_or_name)?;
-        let events = job.events.iter().filter(|event| event.sequence > after_sequence).map(job_event_to_wire).collect();
+        let mut events: Vec<JobEvent> =
+            job.events.iter().filter(|event| event.sequence > after_sequence).map(job_event_to_wire).collect();
+        self.redact_texts(job, events.iter_mut().map(|event| &mut event.message));
         Ok(LeaderResponse::Events { events, ended: job.state.has_ended() })
     }
 }

@@ -8,6 +8,7 @@ use crate::apply::{self, ApplyContext, ApplyStep};
 use crate::leader::core::leadership::{MANAGEMENT_FEATURE_LEVEL, is_feature_level_supported};
 use crate::leader::mailbox::ApplyDecision;
 use crate::meta::JobRecord;
+use crate::planner::mentions_restricted_columns;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::JobSpec;
 
@@ -86,12 +87,8 @@ fn is_owned_by(job: &JobRecord, owner: &str) -> bool {
     job.ownership.as_ref().is_some_and(|ownership| ownership.owner == owner)
 }
 
-/// Plans do not keep the option, so this searches the SQL. A false match, as in a comment, errs on the safe side.
 fn mentions_residency_columns(job: &JobRecord) -> bool {
-    let previous_sql = job.before.as_ref().and_then(|previous| previous.text.as_ref()).map(|revision| &revision.sql);
-    job.vars
-        .values()
-        .chain([&job.sql])
-        .chain(previous_sql)
-        .any(|sql| sql.to_ascii_lowercase().contains("residency.columns"))
+    let previous = job.before.as_ref().and_then(|previous| previous.text.as_ref());
+    mentions_restricted_columns(&job.sql, &job.vars)
+        || previous.is_some_and(|revision| mentions_restricted_columns(&revision.sql, &revision.vars))
 }

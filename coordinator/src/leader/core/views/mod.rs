@@ -13,6 +13,7 @@ mod losses;
 mod management;
 mod overview;
 mod progress;
+mod redaction;
 mod results;
 mod saved_state;
 mod sites;

@@ -82,9 +82,17 @@ impl<'a> ClusterView<'a> {
             .savepoints
             .values()
             .filter(|savepoint| self.caller.sees(&savepoint.job_name) && selected.is_none_or(|id| savepoint.job == *id))
-            .map(savepoint_to_wire)
+            .map(|savepoint| self.summarize_savepoint(savepoint))
             .collect();
         Ok(ListSavepointsResponse { savepoints })
+    }
+
+    pub fn summarize_savepoint(&self, record: &SavepointRecord) -> Savepoint {
+        let mut savepoint = savepoint_to_wire(record);
+        if let Some(job) = self.meta.jobs.get(&record.job) {
+            self.redact_texts(job, [&mut savepoint.reason]);
+        }
+        savepoint
     }
 
     /// A job's retained checkpoints and its other recent ones, oldest first.
@@ -100,6 +108,7 @@ impl<'a> ClusterView<'a> {
         for record in &job.checkpoints {
             by_epoch.insert(record.epoch, retained_checkpoint_to_wire(record, job));
         }
+        self.redact_texts(job, by_epoch.values_mut().map(|checkpoint| &mut checkpoint.reason));
         Ok(ListCheckpointsResponse { checkpoints: by_epoch.into_values().collect() })
     }
 }

@@ -24,6 +24,7 @@ impl ClusterView<'_> {
             for site in &mut sites {
                 site.release = self.upgrades.describe_site_release(&site.name, self.meta);
             }
+            self.redact_site_reports(&mut sites);
         }
         sites
     }

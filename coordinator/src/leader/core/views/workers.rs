@@ -166,6 +166,12 @@ impl<'a> ClusterView<'a> {
             })
             .collect();
         lines.reverse();
+
+        if CLUSTER && !lines.is_empty() {
+            let jobs = self.meta.jobs.values().filter(|job| job.id == *job_id || self.may_caller_see_all_jobs());
+            let hidden = self.list_hidden_values(jobs);
+            lines.iter_mut().for_each(|line| hidden.hide_in_place(&mut line.message));
+        }
         Ok(lines)
     }
 }

@@ -1,6 +1,5 @@
 //! Adapts a job so that its images can stay in the tier that reads them, such as the gateways beside the cameras. An
-//! image model is trained at that tier's sites, a broadcast join runs where the images are, and workers withhold the
-//! row samples and error messages that could show an image.
+//! image model is trained at that tier's sites, and a broadcast join runs where the images are.
 //!
 //! A tier is run either by *sites*, which have their own coordinators, or by *remote workers*, which report to a
 //! coordinator in a higher tier. A job with state from an older planner *edition* keeps that edition's translation.
@@ -13,13 +12,12 @@ use crate::contract::options::PlanOptions;
 use crate::logical::catalog::SqlCatalog;
 use crate::lower::graph::columns::as_column_index;
 use crate::lower::graph::{NodeId, OperatorGraph, find_image_argument};
-use crate::lower::place::{PlacementRules, STREAM_INPUT, residency, tiers};
+use crate::lower::place::{STREAM_INPUT, tiers};
 use crate::lower::relation::federated;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
-use ef_proto::ids::OperatorId;
 use ef_proto::placement::{PlacementConstraint, Tier};
-use ef_proto::plan::{Federation, Learn, OperatorKind, Plan, Score};
+use ef_proto::plan::{Federation, Learn, OperatorKind, Score};
 use std::collections::BTreeMap;
 
 /// Moves the work on images to their tier. `constraints` has the placement of the job's tables.
@@ -84,62 +82,8 @@ fn federate_learner(graph: &mut OperatorGraph, index: usize, learn: Learn, catal
     federated::add_federated_learner(graph, Learn { federation: Some(federation), ..learn }, rows, site);
 }
 
-/// What the workers of one operator must not report.
-pub struct WithheldReports {
-    operator: OperatorId,
-    has_private_errors: bool,
-    /// The columns to leave out of the row samples that users can view.
-    sampled_columns: Vec<usize>,
-}
-
-impl WithheldReports {
-    pub fn add_to_plan(&self, plan: &mut Plan) {
-        // The operator may run in another tier's part of the job.
-        if plan.operator(self.operator).is_none() {
-            return;
-        }
-
-        if self.has_private_errors {
-            plan.withhold_errors(self.operator);
-        }
-        if !self.sampled_columns.is_empty() {
-            plan.withhold_columns(self.operator, &self.sampled_columns);
-        }
-    }
-}
-
-pub fn list_withheld_reports(
-    graph: &OperatorGraph,
-    ids: &[OperatorId],
-    rules: &PlacementRules,
-) -> Result<Vec<WithheldReports>, PlannerError> {
-    let options = rules.options;
-    let mut reports = Vec::new();
-    for (index, columns) in residency::list_private_columns(graph, rules)?.into_iter().enumerate() {
-        let sampled_columns = if graph.nodes[index].kind.sampled().is_some() { columns } else { Vec::new() };
-        reports.push(WithheldReports { operator: ids[index], has_private_errors: false, sampled_columns });
-    }
-
-    let Some(images) = JobImages::find_in_job(graph, rules.catalog, rules.job_tier)? else { return Ok(reports) };
-    for (index, (node, report)) in graph.nodes.iter().zip(&mut reports).enumerate() {
-        let quoted_tier = images.find_lowest_restricted_tier(&list_values_quoted_in_errors(&images, index));
-        report.has_private_errors = quoted_tier.is_some_and(|tier| options.reports_errors_to_higher_tier(tier));
-
-        // A site's samples go only to its own coordinator.
-        for (column, value) in images.lineage.outputs[index].columns.iter().enumerate() {
-            let is_private = images
-                .find_lowest_restricted_tier(&value.dependencies)
-                .is_some_and(|tier| options.has_remote_workers(tier));
-            if is_private && node.kind.sampled().is_some() && !report.sampled_columns.contains(&column) {
-                report.sampled_columns.push(column);
-            }
-        }
-    }
-    Ok(reports)
-}
-
 /// The values that an operator's error messages may quote.
-fn list_values_quoted_in_errors(images: &JobImages, index: usize) -> Vec<Dependency> {
+pub fn list_values_quoted_in_errors(images: &JobImages, index: usize) -> Vec<Dependency> {
     let node = &images.lineage.graph.nodes[index];
     let inputs = images.lineage.input_lineages(node);
     let record = ValueLineage::from_whole_record(table_name(&node.kind).unwrap_or_default());
@@ -171,6 +115,6 @@ fn list_values_quoted_in_errors(images: &JobImages, index: usize) -> Vec<Depende
 }
 
 /// The columns that expressions compute with, rather than pass on.
-fn list_operand_columns<'a>(exprs: impl Iterator<Item = &'a Expr>) -> impl Iterator<Item = usize> {
+pub fn list_operand_columns<'a>(exprs: impl Iterator<Item = &'a Expr>) -> impl Iterator<Item = usize> {
     exprs.filter(|expr| as_column_index(expr).is_none()).flat_map(Expr::columns)
 }

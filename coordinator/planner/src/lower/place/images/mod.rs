@@ -8,5 +8,5 @@ pub mod adapt;
 pub mod check;
 mod expressions;
 mod operators;
-mod tables;
+pub mod tables;
 mod value;

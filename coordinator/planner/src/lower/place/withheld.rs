@@ -1,0 +1,140 @@
+//! Lists what workers must not report, because it could show an image or a value of `'residency.columns'` to a higher
+//! tier: the error messages of some operators, and some columns of their row samples.
+//!
+//! A tier is run either by *sites*, which have their own coordinators, or by *remote workers*, which report to a
+//! coordinator in a higher tier. Both send errors upwards, but a site's samples go only to its own coordinator.
+
+use super::PlacementRules;
+use super::images::adapt::{list_operand_columns, list_values_quoted_in_errors};
+use super::images::tables::JobImages;
+use super::restrictions::RestrictionTracer;
+use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
+use crate::text::error::PlannerError;
+use ef_proto::ids::OperatorId;
+use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::schema::OP_COLUMN;
+use std::collections::BTreeSet;
+
+/// What the workers of one operator must not report.
+#[derive(Clone, Default)]
+pub struct WithheldReports {
+    has_private_errors: bool,
+    /// The columns to leave out of the row samples that users can view.
+    sampled_columns: BTreeSet<usize>,
+}
+
+/// Returns an entry for each node of the whole job's graph.
+pub fn list_withheld_reports(
+    graph: &OperatorGraph,
+    rules: &PlacementRules,
+) -> Result<Vec<WithheldReports>, PlannerError> {
+    let mut reports = vec![WithheldReports::default(); graph.nodes.len()];
+    withhold_restricted_columns(graph, rules, &mut reports)?;
+    withhold_images(graph, rules, &mut reports)?;
+    Ok(reports)
+}
+
+fn withhold_restricted_columns(
+    graph: &OperatorGraph,
+    rules: &PlacementRules,
+    reports: &mut [WithheldReports],
+) -> Result<(), PlannerError> {
+    if rules.residency.values().all(|residency| residency.columns.is_empty()) {
+        return Ok(());
+    }
+
+    let mut tracer = RestrictionTracer::new(graph, rules);
+    for (index, (node, report)) in graph.nodes.iter().zip(reports).enumerate() {
+        tracer.trace_next_node(node)?;
+
+        report.has_private_errors = list_sources_quoted_in_errors(&tracer, rules, index, node)
+            .into_iter()
+            .filter_map(|source| tracer.declared_tier(source))
+            .any(|tier| rules.options.reports_errors_to_higher_tier(tier));
+
+        for (column, value) in tracer.list_port_restrictions(OutputPort::main(index)).into_iter().enumerate() {
+            let tier = value.and_then(|value| tracer.declared_tier(value.source));
+            let is_row_kind = node.schema.fields.get(column).is_some_and(|field| field.name == OP_COLUMN);
+            if !is_row_kind && tier.is_some_and(|tier| rules.options.has_remote_workers(tier)) {
+                report.sampled_columns.insert(column);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The source nodes whose restricted values an operator's error messages may quote.
+fn list_sources_quoted_in_errors(
+    tracer: &RestrictionTracer,
+    rules: &PlacementRules,
+    index: usize,
+    node: &GraphNode,
+) -> Vec<usize> {
+    match &node.kind {
+        // A source may quote a whole record, including the columns that no query reads.
+        OperatorKind::Source(_) => {
+            let residency = rules.residency.get(&NodeId(index));
+            residency.filter(|residency| !residency.columns.is_empty()).map(|_| index).into_iter().collect()
+        }
+        OperatorKind::Calc(calc) => {
+            let input = tracer.list_input_restrictions(node, 0);
+            let operands = list_operand_columns(calc.project.iter().chain(&calc.filter));
+            operands.filter_map(|column| Some(input.get(column)?.as_ref()?.source)).collect()
+        }
+        _ => {
+            let inputs = (0..node.inputs.len()).flat_map(|input| tracer.list_input_restrictions(node, input));
+            inputs.flatten().map(|value| value.source).collect()
+        }
+    }
+}
+
+fn withhold_images(
+    graph: &OperatorGraph,
+    rules: &PlacementRules,
+    reports: &mut [WithheldReports],
+) -> Result<(), PlannerError> {
+    let Some(images) = JobImages::find_in_job(graph, rules.catalog, rules.job_tier)? else { return Ok(()) };
+
+    for (index, report) in reports.iter_mut().enumerate() {
+        let quoted_tier = images.find_lowest_restricted_tier(&list_values_quoted_in_errors(&images, index));
+        report.has_private_errors |= quoted_tier.is_some_and(|tier| rules.options.reports_errors_to_higher_tier(tier));
+
+        for (column, value) in images.lineage.outputs[index].columns.iter().enumerate() {
+            let tier = images.find_lowest_restricted_tier(&value.dependencies);
+            if tier.is_some_and(|tier| rules.options.has_remote_workers(tier)) {
+                report.sampled_columns.insert(column);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Records the reports of the operators that `plan` has. `ids` and `reports` are those of the whole job.
+pub fn add_withheld_reports(plan: &mut Plan, ids: &[OperatorId], reports: &[WithheldReports]) {
+    let mut private: Vec<OperatorId> = Vec::new();
+    for (id, report) in ids.iter().zip(reports) {
+        let Some(operator) = plan.operator(*id) else { continue };
+        if report.has_private_errors {
+            private.push(*id);
+        }
+        if operator.kind.sampled().is_some() && !report.sampled_columns.is_empty() {
+            plan.withhold_columns(*id, &report.sampled_columns.iter().copied().collect::<Vec<_>>());
+        }
+    }
+
+    // The planner has since added operators before others, such as the first phase of an aggregate. Each gets the rows of
+    // the one that it serves.
+    let is_added =
+        |id: OperatorId| !ids.contains(&id) && plan.operator(id).is_some_and(|operator| !operator.kind.is_bridge());
+    let mut next = 0;
+    while let Some(&reader) = private.get(next) {
+        next += 1;
+        for edge in plan.edges.iter().filter(|edge| edge.to == reader && is_added(edge.from)) {
+            if !private.contains(&edge.from) {
+                private.push(edge.from);
+            }
+        }
+    }
+
+    private.into_iter().for_each(|id| plan.withhold_errors(id));
+}
