@@ -28,7 +28,7 @@ pub const RETAINED: &str = "execution.checkpointing.num-retained";
 pub const RETAINED_BEFORE: &str = "state.checkpoints.num-retained";
 const CONCURRENT: &str = "execution.checkpointing.max-concurrent-checkpoints";
 const MODE: &str = "execution.checkpointing.mode";
-const DIR: &str = "execution.checkpointing.dir";
+pub const DIR: &str = "execution.checkpointing.dir";
 const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
 /// The option that names the savepoint of a job's first start, and its name in Flink 1.x.
 const RECOVERY_PATH: &str = "execution.state-recovery.path";

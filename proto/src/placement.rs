@@ -124,6 +124,18 @@ impl PlacementConstraint {
         self.tier.is_none_or(|wanted| wanted == tier) && self.selector.matches(site, labels)
     }
 
+    /// Whether a site in `tier` may have a descendant that matches. That has a name below the site's, and cannot contradict
+    /// the labels that the site's token has fixed.
+    pub fn may_match_descendant(&self, tier: Tier, site: &str, fixed_labels: &BTreeMap<String, String>) -> bool {
+        let below = format!("{site}/");
+        let may_match = |(key, pattern): &(String, String)| match pattern.split_once('*') {
+            _ if key != SiteSelector::NAME => fixed_labels.get(key).is_none_or(|value| fits(pattern, value)),
+            Some((start, _)) => start.starts_with(&below) || below.starts_with(start),
+            None => pattern.starts_with(&below),
+        };
+        self.tier.is_some_and(|wanted| wanted < tier) && self.selector.0.iter().all(may_match)
+    }
+
     pub fn is_any(&self) -> bool {
         self.tier.is_none() && self.selector.is_empty()
     }
@@ -141,12 +153,15 @@ impl fmt::Display for PlacementConstraint {
 }
 
 /// A label selector for sites, such as `plant=a,line=*`: each label's value must match its pattern. `site` stands for
-/// the worker's site, and `*` matches any sequence of characters.
+/// the site's name, even if it has a label `site`, and `*` matches any sequence of characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct SiteSelector(pub Vec<(String, String)>);
 
 impl SiteSelector {
+    /// The key that selects by name.
+    pub const NAME: &str = "site";
+
     pub fn parse(text: &str) -> Result<SiteSelector, String> {
         let mut terms = Vec::new();
         for term in text.split(',').map(str::trim).filter(|term| !term.is_empty()) {
@@ -172,9 +187,9 @@ impl SiteSelector {
     }
 
     pub fn matches(&self, site: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.0.iter().all(|(key, pattern)| match labels.get(key).map(String::as_str) {
-            Some(value) => fits(pattern, value),
-            None => key == "site" && fits(pattern, site),
+        self.0.iter().all(|(key, pattern)| {
+            let value = if key == SiteSelector::NAME { Some(site) } else { labels.get(key).map(String::as_str) };
+            value.is_some_and(|value| fits(pattern, value))
         })
     }
 }
@@ -280,6 +295,34 @@ mod tests {
 
         let selector = SiteSelector::parse("role=pump, hall=north wing, line=3").expect("well formed");
         assert!(selector.matches("plant-a", &labels), "{labels:?}");
+    }
+
+    #[test]
+    fn label_does_not_replace_the_name_of_a_site() {
+        let labels = BTreeMap::from([("site".to_string(), "plant-b/1".to_string())]);
+        let matches = |text: &str| SiteSelector::parse(text).expect("well formed").matches("plant-a/2", &labels);
+        assert!(matches("site=plant-a/*") && !matches("site=plant-b/*"));
+    }
+
+    #[test]
+    fn descendants_have_the_name_and_the_fixed_labels_of_their_ancestor() {
+        let fixed = BTreeMap::from([("owner".to_string(), "acme".to_string())]);
+        for (selector, expected) in [
+            ("", true),
+            ("line=3,owner=ac*", true),
+            ("owner=other", false),
+            ("site=north/1", true),
+            ("site=north/hall-*", true),
+            ("site=n*/1", true),
+            ("site=north", false),
+            ("site=northwest/*", false),
+            ("site=south/*", false),
+        ] {
+            let selector = SiteSelector::parse(selector).expect("well formed");
+            let place = PlacementConstraint { tier: Some(Tier::Gateway), selector };
+            assert_eq!(place.may_match_descendant(Tier::Regional, "north", &fixed), expected, "{place}");
+            assert!(!place.may_match_descendant(Tier::Gateway, "north", &fixed), "{place}");
+        }
     }
 
     #[test]

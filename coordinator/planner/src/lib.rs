@@ -16,6 +16,8 @@ mod logical;
 mod lower;
 #[cfg(feature = "sql")]
 mod optimize;
+#[cfg(feature = "sql")]
+mod reduce;
 mod replace;
 #[cfg(feature = "sql")]
 mod rewrite;
@@ -32,12 +34,15 @@ pub use contract::options::{JobPartSpec, PlanOptions};
 pub use contract::planned::{
     PlannedJob, list_state_inheritances, mentions_restricted_columns, predict_state_inheritances,
 };
+pub use contract::whole_sql::identify_whole_sql;
 #[cfg(feature = "sql")]
 pub use logical::catalog::{
     CatalogColumn, CatalogTable, CatalogView, ColumnKind, PlannerTable, SqlCatalog, WatermarkClause,
 };
 #[cfg(feature = "sql")]
 pub use logical::nodes::{TimeAttribute, WindowTvf};
+#[cfg(feature = "sql")]
+pub use reduce::{ReducedSql, reduce_sql_to_parts};
 pub use replace::bridges::{self, PlannedBridges};
 pub use replace::meaning::{ColumnNames, StateMeaning, StateMeanings, inherit_state};
 pub use replace::origins::translate_bridge_origins;

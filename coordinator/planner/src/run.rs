@@ -4,7 +4,7 @@
 //! A job may be divided among tiers, from edge sites up to the cloud. Each of them plans its own part of the same SQL.
 
 use crate::bind::bind;
-use crate::contract::edition;
+use crate::contract::edition::{self, PlannerEdition};
 use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
 use crate::contract::planned::{PlannedJob, mentions_restricted_columns};
@@ -116,16 +116,25 @@ pub fn list_tables(
     vars: &BTreeMap<String, String>,
     inspector: &dyn ModelInspector,
 ) -> Result<BTreeMap<String, Arc<CatalogTable>>, PlannerError> {
+    list_tables_in_edition(sql, vars, PlannerEdition::default(), inspector)
+}
+
+pub fn list_tables_in_edition(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    edition: PlannerEdition,
+    inspector: &dyn ModelInspector,
+) -> Result<BTreeMap<String, Arc<CatalogTable>>, PlannerError> {
     let sql = &normalize_sql(sql);
-    let options = PlanOptions::default();
+    let file_tables = BTreeMap::new();
 
     limits::run_on_large_stack(|| {
-        edition::set_current_edition(options.edition);
-        Ok(bind(sql, vars, &options.file_tables, inspector)?.catalog.tables.clone())
+        edition::set_current_edition(edition);
+        Ok(bind(sql, vars, &file_tables, inspector)?.catalog.tables.clone())
     })
 }
 
-fn normalize_sql(sql: &str) -> String {
+pub fn normalize_sql(sql: &str) -> String {
     // Strip the byte order mark that some editors write.
     let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
     // In a file whose lines end with CR alone, a comment would reach to the end.

@@ -2,12 +2,13 @@
 //! receives the list of jobs to run.
 //!
 //! The leader never waits for a site. It stores the latest list in the site's [`SiteChannel`], and this module fetches the SQL
-//! of each job from the leader, one at a time, as fast as the site reads.
+//! of each job from the leader, one at a time, as fast as the site reads. The site gets only its part of that SQL.
 
 use super::guard;
 use crate::access::CallerRole;
 use crate::leader::{
-    LeaderHandle, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate, limits, plan_in_process, warn_of_oversized_list,
+    LeaderHandle, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate, limits, plan_in_process, reduce_sql_for_site,
+    warn_of_oversized_list,
 };
 use crate::system_clock::{measure_offset_ms, read_system_ms};
 use crate::workers::closed;
@@ -211,19 +212,20 @@ impl Session {
 
         tokio::select! {
             end = inbound => end,
-            end = self.send_job_lists(wanted_updates, revisions_at_site) => end,
+            end = self.send_job_lists(site, wanted_updates, revisions_at_site) => end,
         }
     }
 
     /// Sends the site its job list whenever that changes.
     async fn send_job_lists(
         &self,
+        site: &str,
         mut wanted_updates: watch::Receiver<SiteJobListUpdate>,
         mut revisions_at_site: BTreeMap<String, u32>,
     ) -> Result<(), Error> {
         loop {
             let wanted = wanted_updates.borrow_and_update().clone()?;
-            if self.send_missing_revisions(&wanted, &mut revisions_at_site).await? {
+            if self.send_missing_revisions(site, &wanted, &mut revisions_at_site).await? {
                 revisions_at_site.retain(|job, _| wanted.jobs.iter().any(|wanted| wanted.job == *job));
                 self.send(Order::Wanted(wanted)).await?;
             }
@@ -238,6 +240,7 @@ impl Session {
     /// which means that the leader already has a newer job list for the site.
     async fn send_missing_revisions(
         &self,
+        site: &str,
         wanted: &SiteWanted,
         revisions_at_site: &mut BTreeMap<String, u32>,
     ) -> Result<bool, Error> {
@@ -245,8 +248,15 @@ impl Session {
             if revisions_at_site.get(&revision.job) == Some(&revision.revision) {
                 continue;
             }
-            match self.handle.get_revision_sql(revision.clone()).await {
-                Ok(text) => self.send(Order::Text(text)).await?,
+            match self.handle.get_revision_sql(site.into(), revision.clone()).await {
+                // The site is only leaving the job, with the SQL that it has.
+                Ok(whole) if whole.locations.is_empty() => {}
+                Ok(whole) => match reduce_sql_for_site(whole).await {
+                    Ok(text) => self.send(Order::Text(text)).await?,
+                    Err(error) => {
+                        tracing::error!(site, job = revision.job, %error, "cannot plan a site's part of a job")
+                    }
+                },
                 Err(error) if error.code == ErrorCode::NotFound => return Ok(false),
                 Err(error) => return Err(error),
             }

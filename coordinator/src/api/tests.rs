@@ -146,7 +146,7 @@ pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
         | LeaderRequest::SourceOf { .. }
         | LeaderRequest::SiteHello { .. }
         | LeaderRequest::SiteState { .. }
-        | LeaderRequest::SiteText(_)
+        | LeaderRequest::SiteText { .. }
         | LeaderRequest::SiteLost { .. }
         | LeaderRequest::Backlogs
         | LeaderRequest::Preview(_)

@@ -11,6 +11,8 @@ mod replace;
 mod rescale;
 mod site_labels;
 mod site_lookups;
+#[cfg(feature = "sql")]
+mod site_sql;
 mod site_state;
 mod site_streams;
 mod state_loss;
@@ -24,6 +26,8 @@ pub use describe::describe_stored_state;
 pub use explain::explain;
 pub use replace::plan_replacement;
 pub use rescale::plan_rescale;
+#[cfg(feature = "sql")]
+pub use site_sql::reduce_sql_for_site;
 pub use site_state::list_losses_at_site;
 pub use site_streams::{check_no_new_required_column, list_stream_losses};
 pub use submit::plan_submission;
@@ -42,3 +46,9 @@ const PLAN_BYTES_MAX: usize = 384 << 10;
 /// Maximum size of a submission's SQL, variables and models as JSON. Its entry in the Raft log also holds the plan in hex
 /// and the checkpoint that it starts from, and must not exceed the size of a proposal.
 const STORED_INPUT_BYTES_MAX: usize = 2 << 20;
+
+/// A coordinator without a planner has no sites.
+#[cfg(not(feature = "sql"))]
+pub async fn reduce_sql_for_site(_: super::SqlForSite) -> Result<ef_proto::wire::generated::control::SiteText> {
+    Err(ef_proto::error::Error::not_built("the planner"))
+}

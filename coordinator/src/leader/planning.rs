@@ -14,7 +14,7 @@ use std::sync::Arc;
 mod in_process;
 
 #[cfg(feature = "sql")]
-pub use in_process::plan_in_process;
+pub use in_process::{SubmittedFiles, plan_in_process};
 
 /// A callback that asks the parent coordinator to plan SQL, and waits while the parent is unreachable. It must only
 /// return the planner's errors, because the leader treats any error as a fault of the SQL.

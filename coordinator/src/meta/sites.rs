@@ -18,6 +18,9 @@ const FORGOTTEN_MAX: usize = 10_000;
 pub struct SiteRecord {
     pub tier: Tier,
     pub labels: BTreeMap<String, String>,
+    /// Those of its labels that its join token has fixed. They also hold for its descendants.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fixed_labels: BTreeMap<String, String>,
     pub version: String,
     pub first_seen_ms: u64,
     /// When the site was last seen. Rounded down to the hour while it is connected.
@@ -126,7 +129,15 @@ impl TierSplit {
 
     /// Whether a site runs a part of the job, or may have descendants that do.
     pub fn involves_site(&self, name: &str, site: &SiteRecord) -> bool {
-        reach(&self.places, name, site.tier, &site.labels)
+        self.iter_places_of_site(name, site).next().is_some()
+    }
+
+    /// The locations whose parts a site runs, or may have to pass on to its descendants.
+    pub fn iter_places_of_site(&self, name: &str, site: &SiteRecord) -> impl Iterator<Item = &PlacementConstraint> {
+        self.places.iter().filter(move |place| {
+            place.matches(site.tier, name, &site.labels)
+                || place.may_match_descendant(site.tier, name, &site.fixed_labels)
+        })
     }
 
     /// Why the rows of a direct child site cannot be delivered, if they are meant for a tier between it and `here`.
@@ -336,7 +347,8 @@ pub fn list_sites_and_descendants(
 
 /// Whether a site matches one of the placement constraints, or may have descendants that do.
 fn reach(places: &[PlacementConstraint], name: &str, at: Tier, labels: &BTreeMap<String, String>) -> bool {
-    let reaches =
-        |place: &PlacementConstraint| place.tier.is_some_and(|tier| tier < at) || place.matches(at, name, labels);
+    let reaches = |place: &PlacementConstraint| {
+        place.matches(at, name, labels) || place.may_match_descendant(at, name, &BTreeMap::new())
+    };
     places.iter().any(reaches)
 }

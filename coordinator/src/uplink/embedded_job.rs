@@ -5,6 +5,7 @@
 //! revision.
 
 use super::reconciler::{DesiredJobs, DesiredRevision};
+use crate::planner::identify_whole_sql;
 use ef_proto::error::Error;
 use ef_proto::keys::hash_bytes;
 use ef_proto::wire::generated::control::SubmitRequest;
@@ -37,8 +38,9 @@ fn hash(value: &impl Serialize) -> u64 {
     hash_bytes(&serde_json::to_vec(value).expect("plain data always serializes"))
 }
 
+/// The parent sends only the device's part of a job's SQL, whereas the binary has all of it.
 fn text_hash(request: &SubmitRequest) -> u64 {
-    hash(&(&request.sql, &request.vars, &request.models))
+    hash_bytes(identify_whole_sql(&request.sql).as_bytes())
 }
 
 impl DeviceEmbeddedJob {
@@ -86,6 +88,9 @@ impl DeviceEmbeddedJob {
     fn replace(&self, text: &mut DesiredRevision) {
         let request = &mut text.request;
         let above = text.replaced.unwrap_or_else(|| text_hash(request));
+        let has_other_inputs = request.models.iter().any(|(path, model)| self.job.models.get(path) != Some(model))
+            || request.vars.iter().any(|(name, value)| self.job.vars.get(name).is_some_and(|fixed| fixed != value));
+        let was_from_parent = text.replaced.is_none();
         request.sql.clone_from(&self.job.sql);
         request.models.clone_from(&self.job.models);
         request.allow_non_restored_state = self.job.allow_non_restored_state;
@@ -93,7 +98,7 @@ impl DeviceEmbeddedJob {
         for (name, value) in &self.defaults {
             request.vars.entry(name.clone()).or_insert_with(|| value.clone());
         }
-        text.replaced = (text_hash(request) != above).then_some(above);
+        text.replaced = (text_hash(request) != above || (was_from_parent && has_other_inputs)).then_some(above);
     }
 }
 

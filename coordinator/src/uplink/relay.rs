@@ -99,7 +99,10 @@ impl BridgeRelay {
 
         let stream = stream.to_owned();
         check(&first, &stream, caller.as_deref())?;
-        let mut next = self.source(&stream).await?;
+        let subscriber = caller.as_deref().filter(|caller| {
+            caller.right == CallerRole::Member(MemberRole::Site) && matches!(first.body, Some(Body::Subscribe(_)))
+        });
+        let mut next = self.source(&stream, subscriber.map(|site| site.name.clone())).await?;
         let mut client = BridgeClient::new(next.channel.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         let (forward, forwarded) = mpsc::channel(AHEAD);
         forward.send(first).await.expect("the channel has capacity for one message");
@@ -150,8 +153,8 @@ impl BridgeRelay {
         }
     }
 
-    async fn source(&self, stream: &str) -> Result<NextHop, Status> {
-        let (way, url) = match self.handle.locate_stream_source(stream.into()).await? {
+    async fn source(&self, stream: &str, subscriber: Option<String>) -> Result<NextHop, Status> {
+        let (way, url) = match self.handle.locate_stream_source(stream.into(), subscriber).await? {
             StreamSourceLocation::Here => {
                 let none = || {
                     Status::unavailable(

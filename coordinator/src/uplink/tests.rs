@@ -67,7 +67,7 @@ fn leader(top: bool) -> (LeaderHandle, watch::Receiver<Vec<String>>) {
                     texts.send_modify(|texts| texts.push(sql));
                     Ok(Answer::Submit(SubmitResponse { job: id, ..SubmitResponse::default() }))
                 }
-                Ask::SourceOf { stream } => match stream.split_once('/') {
+                Ask::SourceOf { stream, .. } => match stream.split_once('/') {
                     Some(("here", _)) => Ok(Answer::Source(StreamSourceLocation::Here)),
                     Some(("above", _)) if top => Ok(Answer::Source(StreamSourceLocation::Here)),
                     Some(("above", _)) => Ok(Answer::Source(StreamSourceLocation::Above)),

@@ -299,7 +299,7 @@ impl LookupConnector {
     }
 
     /// The lookup table's settings that affect the job's plan: the key columns in an HTTP URL, and the Redis data type.
-    pub(super) fn shape(&self) -> (Vec<String>, Option<RedisLookupMode>) {
+    pub fn shape(&self) -> (Vec<String>, Option<RedisLookupMode>) {
         match self {
             LookupConnector::Http(http) => (http.placeholders(), None),
             LookupConnector::Redis(redis) => (Vec::new(), Some(redis.mode)),

@@ -232,6 +232,7 @@ const PLANNER: &[&str] = &[
     "bind",
     "lower",
     "run",
+    "reduce",
 ];
 
 const COLUMNS: &[(&str, &[&str])] = &[

@@ -4,3 +4,4 @@ pub mod edition;
 pub mod inspector;
 pub mod options;
 pub mod planned;
+pub mod whole_sql;

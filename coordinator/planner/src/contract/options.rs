@@ -7,7 +7,7 @@
 use crate::contract::edition::PlannerEdition;
 use crate::replace::meaning::ColumnNames;
 use ef_proto::ids::OperatorId;
-use ef_proto::placement::Tier;
+use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -90,6 +90,16 @@ impl JobPartSpec {
     /// Whether this is the part of the job that runs in the top tier, at the coordinator that the job was submitted to.
     pub fn is_top_tier(&self) -> bool {
         self.tiers.last() == Some(&self.here)
+    }
+
+    /// The part of the job that runs at `location`, for an imaginary site that matches it.
+    pub fn for_location(&self, location: &PlacementConstraint) -> JobPartSpec {
+        // `plant-*` becomes `plant-anyvalue`, which a narrower selector does not match. `plant-` would match itself.
+        let patterns = location.selector.0.iter();
+        let labels: BTreeMap<String, String> =
+            patterns.map(|(label, pattern)| (label.clone(), pattern.replace('*', "anyvalue"))).collect();
+        let site = labels.get(SiteSelector::NAME).map_or("any", String::as_str).to_owned();
+        JobPartSpec { here: location.tier.unwrap_or(self.here), site, labels, ..self.clone() }
     }
 
     /// Whether the plan for this tier and site may differ from the plan of a job that runs in one place.

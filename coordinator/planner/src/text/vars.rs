@@ -5,6 +5,7 @@
 
 use super::error::{PlannerError, SqlSpan};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Maximum number of bytes by which substitution may lengthen a file.
 const SUBSTITUTED_BYTES_MAX: usize = 1 << 20;
@@ -23,6 +24,7 @@ pub struct SubstitutedSql {
 /// original SQL.
 #[derive(Debug)]
 struct Edit {
+    name: String,
     start: usize,
     len: usize,
     original_start: usize,
@@ -188,6 +190,7 @@ impl<'a> VariableScanner<'a> {
 
         let len = value.chars().count();
         self.edits.push(Edit {
+            name: name.to_owned(),
             start: self.output_chars,
             len,
             original_start: self.offset,
@@ -257,6 +260,11 @@ impl SubstitutedSql {
     pub fn verbatim(sql: &str) -> SubstitutedSql {
         let line_starts = line_start_offsets(sql);
         SubstitutedSql { text: sql.into(), edits: Vec::new(), original_line_starts: line_starts.clone(), line_starts }
+    }
+
+    /// Each use of a variable: its name, and the characters of its value in the substituted SQL.
+    pub fn list_values(&self) -> impl Iterator<Item = (&str, Range<usize>)> {
+        self.edits.iter().map(|edit| (edit.name.as_str(), edit.start..edit.start + edit.len))
     }
 
     /// Maps a position in the substituted SQL to the original file, both counted from 1.

@@ -2,7 +2,7 @@
 
 use super::super::tests::{RecordedRequests, leader};
 use super::*;
-use crate::leader::{LeaderRequest as Ask, LeaderResponse as Answer};
+use crate::leader::{LeaderRequest as Ask, LeaderResponse as Answer, SqlForSite};
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
@@ -28,11 +28,12 @@ impl Rig {
                 *kept.lock().expect("no panics") = Some(link);
                 Ok(Answer::Done)
             }
-            Ask::SiteText(SiteRevision { job, .. }) if job == "gone" => {
+            Ask::SiteText { wanted, .. } if wanted.job == "gone" => {
                 Err(Error::new(ErrorCode::NotFound, "it has ended"))
             }
-            Ask::SiteText(SiteRevision { job, revision, .. }) => {
-                Ok(Answer::SiteText(SiteText { job, revision, request: None }))
+            Ask::SiteText { wanted: SiteRevision { job, revision, .. }, .. } => {
+                let text = SiteText { job, revision, request: None };
+                Ok(Answer::SiteText(Box::new(SqlForSite { text, site: None, locations: vec![Default::default()] })))
             }
             _ => Ok(Answer::Done),
         });

@@ -71,7 +71,7 @@ pub async fn keep_streams_expected_by_parent(
     part_spec.columns = running_split.columns.clone();
     let old_bridges = continue_old_streams(old, new, part_spec).await?;
     let new_bridges = new.plan(plan_options_for(part_spec)).await?.bridges;
-    if !have_same_streams_and_columns(&old_bridges, &new_bridges) {
+    if !have_same_streams_and_columns(&old_bridges, &new_bridges, part_spec) {
         return Err(Error::invalid(
             "the new SQL would send other columns or streams than the parent's job expects; change the job \
              at the parent coordinator, with `efctl submit --replace`",
@@ -83,11 +83,16 @@ pub async fn keep_streams_expected_by_parent(
     Ok(old_bridges)
 }
 
-fn have_same_streams_and_columns(old: &PlannedBridges, new: &PlannedBridges) -> bool {
-    old.keys().eq(new.keys())
-        && old.values().zip(new.values()).all(|(old, new)| {
-            provides_all_columns(&new.columns, &old.columns) && provides_all_columns(&old.columns, &new.columns)
+/// Compares the streams that the device sends. The SQL from its parent lacks those of other sites.
+fn have_same_streams_and_columns(old: &PlannedBridges, new: &PlannedBridges, device: &JobPartSpec) -> bool {
+    let is_provided_by = |bridges: &PlannedBridges, others: &PlannedBridges| {
+        let mut sent =
+            bridges.iter().filter(|(_, bridge)| bridge.place.matches(device.here, &device.site, &device.labels));
+        sent.all(|(id, bridge)| {
+            others.get(id).is_some_and(|other| provides_all_columns(&other.columns, &bridge.columns))
         })
+    };
+    is_provided_by(old, new) && is_provided_by(new, old)
 }
 
 fn provides_all_columns(sent: &Schema, expected: &Schema) -> bool {

@@ -158,6 +158,7 @@ fn division(plants: &[&str]) -> Option<TierSplitContext> {
     let site = |plant: &&str| SiteRecord {
         tier: Tier::Gateway,
         labels: [("plant".to_string(), plant.to_string())].into(),
+        fixed_labels: Default::default(),
         version: "1".into(),
         first_seen_ms: 0,
         seen_ms: 0,

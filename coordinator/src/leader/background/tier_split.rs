@@ -177,11 +177,5 @@ pub async fn plan_for_location(
 }
 
 pub fn build_options_for_location(location: &PlacementConstraint, local_part: &JobPartSpec) -> PlanOptions {
-    // `plant-*` becomes `plant-anyvalue`, which a narrower selector does not match. `plant-` would match itself.
-    let label_patterns = &location.selector.0;
-    let labels =
-        label_patterns.iter().map(|(label, pattern)| (label.clone(), pattern.replace('*', "anyvalue"))).collect();
-    let tier = location.tier.unwrap_or(local_part.here);
-    let site_part = JobPartSpec { here: tier, site: "any".into(), labels, ..local_part.clone() };
-    PlanOptions { cut: Some(site_part), ..PlanOptions::default() }
+    PlanOptions { cut: Some(local_part.for_location(location)), ..PlanOptions::default() }
 }

@@ -11,7 +11,7 @@ use super::insight::{InsightQuery, InsightResponse};
 use super::job_feed::JobFeedPage;
 use super::management::{ApplyDecision, ManagementRequest};
 use super::model_jobs::{DesiredModelVersions, ModelJob};
-use super::site_channel::SiteChannel;
+use super::site_channel::{SiteChannel, SqlForSite};
 use super::typed_calls::{typed_calls, unbox};
 use super::{LeaderHandle, PendingResponse};
 use crate::access::ApiCaller;
@@ -65,6 +65,8 @@ pub enum LeaderRequest {
     /// `JOB/OPERATOR`.
     SourceOf {
         stream: String,
+        /// The certified name of the site, if it asks to receive a broadcast table.
+        subscriber: Option<String>,
     },
     /// Asks how many rows each job at this edge site has not yet sent to the parent coordinator.
     Backlogs,
@@ -85,7 +87,10 @@ pub enum LeaderRequest {
         state: SiteState,
     },
     /// Asks for the SQL of a job revision that a site should run.
-    SiteText(SiteRevision),
+    SiteText {
+        site: String,
+        wanted: SiteRevision,
+    },
     /// The site's stream has ended.
     SiteLost {
         site: String,
@@ -251,7 +256,7 @@ pub enum LeaderResponse {
     Source(StreamSourceLocation),
     Backlogs(BTreeMap<JobId, SinkBacklog>),
     /// The SQL of a job revision, for a site.
-    SiteText(SiteText),
+    SiteText(Box<SqlForSite>),
     ModelJobs(Vec<ModelJob>),
     Caller(ApiCaller),
     Token(Token),
@@ -416,11 +421,11 @@ typed_calls! {
     fn disconnect_site(site: String, link: SiteChannel) -> (),
         sends LeaderRequest::SiteLost { site, link },
         expects _ => ();
-    fn get_revision_sql(revision: SiteRevision) -> SiteText,
-        sends LeaderRequest::SiteText(revision),
-        expects LeaderResponse::SiteText(response) => response;
-    fn locate_stream_source(stream: String) -> StreamSourceLocation,
-        sends LeaderRequest::SourceOf { stream },
+    fn get_revision_sql(site: String, wanted: SiteRevision) -> SqlForSite,
+        sends LeaderRequest::SiteText { site, wanted },
+        expects LeaderResponse::SiteText(response) => *response;
+    fn locate_stream_source(stream: String, subscriber: Option<String>) -> StreamSourceLocation,
+        sends LeaderRequest::SourceOf { stream, subscriber },
         expects LeaderResponse::Source(response) => response;
     /// Submits the parent's job at this site.
     /// The limits for users do not apply: the parent has accepted the job, whose SQL may have set a longer name.

@@ -1,6 +1,8 @@
 //! The channel through which the leader sends a site its job list.
 
+use crate::planner::JobPartSpec;
 use ef_proto::error::Error;
+use ef_proto::placement::PlacementConstraint;
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -29,4 +31,14 @@ impl PartialEq for SiteChannel {
     fn eq(&self, other: &SiteChannel) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
+}
+
+/// A job's whole SQL, and the parts of it that one site needs. It must be reduced to those before it is sent.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SqlForSite {
+    pub text: SiteText,
+    /// Selects the site's own part. None if neither the site nor a descendant should run the job.
+    pub site: Option<JobPartSpec>,
+    /// The job's locations that the site or its descendants may match.
+    pub locations: Vec<PlacementConstraint>,
 }

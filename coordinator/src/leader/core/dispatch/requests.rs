@@ -122,8 +122,16 @@ impl LeaderCore {
                 self.handle_site_disconnected(&site, &link, now);
                 LeaderResponse::Done
             }
-            LeaderRequest::SiteText(wanted) => LeaderResponse::SiteText(find_sql_for_site(wanted, view.meta)?),
-            LeaderRequest::SourceOf { stream } => LeaderResponse::Source(view.locate_stream_endpoint(&stream)?),
+            LeaderRequest::SiteText { site, wanted } if CLUSTER => {
+                let record = view.sites.find_site_record(&site);
+                LeaderResponse::SiteText(Box::new(find_sql_for_site(wanted, &site, record, view.meta)?))
+            }
+            LeaderRequest::SourceOf { stream, subscriber } => {
+                if CLUSTER && let Some(site) = subscriber {
+                    view.check_site_may_subscribe(&site, &stream)?;
+                }
+                LeaderResponse::Source(view.locate_stream_endpoint(&stream)?)
+            }
             LeaderRequest::Backlogs => LeaderResponse::Backlogs(view.list_job_backlogs()),
 
             // Tokens and members.
@@ -171,6 +179,7 @@ impl LeaderCore {
             LeaderRequest::CheckCoordinatorToken { .. }
             | LeaderRequest::ChangeGroup { .. }
             | LeaderRequest::Metadata
+            | LeaderRequest::SiteText { .. }
             | LeaderRequest::Manage(_) => return Err(Error::not_built("a cluster")),
             LeaderRequest::Preview(_) | LeaderRequest::Look(_) => return Err(Error::not_built("the web UI")),
             LeaderRequest::WatchModels { .. } | LeaderRequest::DesireModels { .. } => {

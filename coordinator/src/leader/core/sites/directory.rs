@@ -45,6 +45,11 @@ impl JobAtSite<'_> {
 }
 
 impl<'a> SiteDirectory<'a> {
+    /// A child site as it last described itself, even if that is not committed yet.
+    pub fn find_site_record(&self, name: &str) -> Option<&'a SiteRecord> {
+        self.find_registered_site(name).map(|site| &site.record).or_else(|| self.meta.sites.get(name))
+    }
+
     pub fn new(registry: &'a SiteRegistry, meta: &'a ClusterMetadata, leadership: &'a Leadership) -> Self {
         SiteDirectory { registry, meta, leadership }
     }

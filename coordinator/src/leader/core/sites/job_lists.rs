@@ -10,7 +10,9 @@ use crate::leader::core::config::LeaderConfig;
 use crate::leader::core::effects::{LeaderEffect, RequestId};
 use crate::leader::core::outbox::Outbox;
 use crate::leader::core::tier_split::{choose_tier_split, tier_split_to_wire};
-use crate::meta::{ClusterMetadata, JobRecord, JobRevision, JobState, hex};
+use crate::leader::mailbox::SqlForSite;
+use crate::meta::{ClusterMetadata, JobRecord, JobRevision, JobState, SiteRecord, hex};
+use crate::planner::JobPartSpec;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{SiteJob, SiteRevision, SiteText, SiteWanted, SubmitRequest};
@@ -86,13 +88,19 @@ fn build_entry_to_drain_job(report: &SiteJob, meta: &ClusterMetadata) -> Option<
 }
 
 /// Returns the SQL of a job revision. It omits the parallelism used here: each site uses what the SQL sets, or 1.
-pub fn find_sql_for_site(wanted: SiteRevision, meta: &ClusterMetadata) -> Result<SiteText, Error> {
+pub fn find_sql_for_site(
+    wanted: SiteRevision,
+    name: &str,
+    site: Option<&SiteRecord>,
+    meta: &ClusterMetadata,
+) -> Result<SqlForSite, Error> {
     let SiteRevision { job: id, revision, .. } = wanted;
-    let job = meta
+    let (job, split) = meta
         .jobs
         .values()
-        .find(|job| {
-            job.revision_and_split_for_sites().is_some_and(|(offered, split)| offered == revision && split.job.0 == id)
+        .find_map(|job| {
+            let (offered, split) = job.revision_and_split_for_sites()?;
+            (offered == revision && split.job.0 == id).then_some((job, split))
         })
         .ok_or_else(|| Error::new(ErrorCode::NotFound, format!("job `{id}` no longer has revision {revision}")))?;
 
@@ -100,7 +108,18 @@ pub fn find_sql_for_site(wanted: SiteRevision, meta: &ClusterMetadata) -> Result
     // state compatibility.
     let request =
         SubmitRequest { allow_non_restored_state: true, ..build_submit_request(job, job.sql_revision_for_sites())? };
-    Ok(SiteText { job: id, revision, request: Some(request) })
+    let locations: Vec<_> = site.iter().flat_map(|site| split.iter_places_of_site(name, site)).cloned().collect();
+    let site = site.filter(|_| !locations.is_empty()).map(|site| JobPartSpec {
+        job: id.clone(),
+        tiers: split.tiers.clone(),
+        here: site.tier,
+        site: name.into(),
+        labels: site.labels.clone(),
+        slices: split.slices,
+        continued: split.continued.clone(),
+        columns: split.columns.clone(),
+    });
+    Ok(SqlForSite { text: SiteText { job: id, revision, request: Some(request) }, site, locations })
 }
 
 /// Replans jobs that have never run and wait for workers in a tier (such as gateway) in which a site has now

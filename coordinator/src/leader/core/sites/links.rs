@@ -260,6 +260,7 @@ fn build_record_from_hello(hello: SiteHello, tier: Tier, previous: Option<&SiteR
             before,
             seen_ms,
             first_seen_ms: now,
+            fixed_labels: BTreeMap::new(),
             below: Default::default(),
             deleted: Default::default(),
             jobs: Vec::new(),

@@ -40,6 +40,20 @@ fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Gateway, Tier::Regional, Tier::Cloud]);
 }
 
+#[test]
+fn stored_plan_that_ignores_restricted_columns_is_deployed_with_withheld_errors() {
+    let mut cluster = ScriptedCluster::new();
+    cluster.start_in("w1", 4, Tier::Gateway);
+    let stored = plan_of(&SQL.replace("'datagen'", "'datagen', 'tier' = 'gateway'"), 1, &[]);
+    assert!(!stored.covers_restricted_columns());
+    cluster.replan = Some(stored);
+    submit(&mut cluster, text(&SQL.replace("'datagen'", "'datagen', 'residency.columns' = 'v'"))).expect("planned");
+
+    let (_, request) = cluster.workers["w1"].held.values().next().expect("deployed");
+    let deployed = ef_proto::plan::Plan::decode(&request.plan).expect("a plan");
+    assert!(deployed.operators.iter().all(|operator| deployed.has_withheld_errors(operator.id)));
+}
+
 /// Test setup: a job with a gateway-tier table runs on one of this cluster's own gateway workers, and then the first
 /// edge site connects.
 fn before_the_first_site() -> (ScriptedCluster, ScriptedSite, String) {

@@ -7,6 +7,7 @@ use super::workers::find_worker_of_subtask;
 use crate::leader::core::job::JobExecution;
 use crate::leader::core::job::plans::receives_from_sites;
 use crate::leader::mailbox::StreamSourceLocation;
+use crate::meta::JobRecord;
 use ef_proto::compact::CompactCollect;
 use ef_proto::connector::SourceConnector;
 use ef_proto::error::{Error, ErrorCode};
@@ -32,6 +33,22 @@ impl ClusterView<'_> {
     pub fn list_existing_and_deleted_sites(&self, now: u64) -> ListSitesResponse {
         let deleted = self.meta.all_deleted_sites().into_iter().cloned().collect();
         ListSitesResponse { sites: self.list_sites(now), deleted }
+    }
+
+    /// A child site may receive a broadcast table only for a job that it should run. Stream names start with the job's id.
+    pub fn check_site_may_subscribe(&self, site: &str, stream: &str) -> Result<(), Error> {
+        let job_id = stream.split('/').next().unwrap_or_default();
+        let mut splits = self.meta.jobs.values().filter_map(JobRecord::revision_and_split_for_sites);
+        let is_involved = self
+            .sites
+            .find_site_record(site)
+            .is_some_and(|record| splits.any(|(_, split)| split.job.0 == job_id && split.involves_site(site, record)));
+
+        if is_involved {
+            return Ok(());
+        }
+        // The site tries again, because the job may be about to resume.
+        Err(Error::new(ErrorCode::Unavailable, format!("the site `{site}` runs no part of job `{job_id}` at present")))
     }
 
     /// Finds the worker that runs the source that reads this stream from sites, or the sink that publishes it to them.

@@ -15,10 +15,16 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     assert_eq!((cut.job.as_str(), cut.here, cut.tiers), (job.as_str(), Tier::Cloud, vec![Tier::Gateway, Tier::Cloud]));
     assert_eq!(gateway.wanted(), [(job.clone(), 1)]);
     let wanted = SiteRevision { job: job.clone(), revision: 1, ..SiteRevision::default() };
-    let Ok(LeaderResponse::SiteText(text)) = answer(&mut cluster, LeaderRequest::SiteText(wanted.clone())) else {
-        panic!()
-    };
-    let request = text.request.expect("a text");
+    let name = sites(&mut cluster).remove(0).name;
+    let ask_for_sql = |site: &str| LeaderRequest::SiteText { site: site.into(), wanted: wanted.clone() };
+    let Ok(LeaderResponse::SiteText(other)) = answer(&mut cluster, ask_for_sql("unknown")) else { panic!() };
+    assert_eq!((other.site, other.locations), (None, vec![]));
+    let subscribe =
+        |site: &str| LeaderRequest::SourceOf { stream: format!("{job}/00ab"), subscriber: Some(site.into()) };
+    assert!(answer(&mut cluster, subscribe(&name)).is_ok() && answer(&mut cluster, subscribe("unknown")).is_err());
+    let Ok(LeaderResponse::SiteText(whole)) = answer(&mut cluster, ask_for_sql(&name)) else { panic!() };
+    assert_eq!(whole.site.map(|part| (part.site, part.here)), Some((name.clone(), Tier::Gateway)));
+    let request = whole.text.request.expect("a text");
     assert_eq!((request.sql.as_str(), request.name.as_str(), request.parallelism), (SQL, "pumps", None));
     let (tiers, version) = (vec!["gateway".into(), "cloud".into()], crate::planner::VERSION.into());
     let part = Part { job: job.clone(), tiers, slices: true, version, ..Part::default() };
@@ -41,7 +47,7 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job, ..CancelJobRequest::default() }))
         .expect("cancelled");
     assert_eq!(gateway.wanted(), []);
-    assert_eq!(answer(&mut cluster, LeaderRequest::SiteText(wanted)).expect_err("gone").code, ErrorCode::NotFound);
+    assert_eq!(answer(&mut cluster, ask_for_sql(&name)).expect_err("gone").code, ErrorCode::NotFound);
 }
 
 #[test]

@@ -96,8 +96,9 @@ fn bad_parts_are_refused() {
 fn source_of_a_stream_is_where_it_is_deployed() {
     use ef_proto::connector::SourceConnector::Bridge;
     let mut plan = plan_of(PARENT_MIRROR, 1, &[]);
-    let source =
-        |cluster: &mut ScriptedCluster| answer(cluster, LeaderRequest::SourceOf { stream: "pumps-1/00ab".into() });
+    let source = |cluster: &mut ScriptedCluster| {
+        answer(cluster, LeaderRequest::SourceOf { stream: "pumps-1/00ab".into(), subscriber: None })
+    };
     let mut cluster = ScriptedCluster::new();
     cluster.submit("by-hand", &plan);
     assert_eq!(
