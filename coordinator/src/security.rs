@@ -251,6 +251,7 @@ impl CoordinatorCertificates {
             expires_at_ms: issued.expires_at_ms,
             tier: member.tier.map(|tier| tier.name().to_string()).unwrap_or_default(),
             site: member.site.clone(),
+            labels: member.labels.clone(),
         })
     }
 

@@ -19,7 +19,13 @@ impl SharedSecrets {
             // A pod that has lost its volume returns under its old name.
             (
                 role.name(),
-                TokenGrant::Join { role, tier: None, site: String::new(), takeover: role == MemberRole::Worker },
+                TokenGrant::Join {
+                    role,
+                    tier: None,
+                    site: String::new(),
+                    takeover: role == MemberRole::Worker,
+                    labels: Default::default(),
+                },
             )
         });
 

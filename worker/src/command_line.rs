@@ -148,7 +148,7 @@ pub fn main() -> ExitCode {
 fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<usize> {
     let memory_bytes = config::memory_bytes(args.memory.as_deref(), resources::machine_memory_bytes())?;
     let file = args.label_file.as_deref().map(|path| (path, std::fs::read_to_string(path)));
-    let labels = placement::labels(file, std::env::var(placement::LABELS).ok().as_deref(), &args.label)
+    let mut labels = placement::labels(file, std::env::var(placement::LABELS).ok().as_deref(), &args.label)
         .map_err(Error::invalid)?;
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -182,10 +182,12 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             insecure: args.insecure,
         };
 
-        let ResolvedWorkerSetup { data_dir: home, worker, tier, site, urls, coordinator, exchange } = tokio::select! {
+        let ResolvedWorkerSetup { data_dir: home, worker, tier, site, membership, urls, coordinator, exchange } = tokio::select! {
             ready = given.resolve_setup(&clock) => ready?,
             _ = &mut shutdown => return Ok(0),
         };
+
+        membership.apply_fixed_labels(&mut labels);
 
         let identity = WorkerHello {
             worker: worker.clone(),

@@ -44,6 +44,7 @@ pub fn tokens(tokens: &[Token], now_ms: u64, wide: bool) -> Table {
             fixed("SITE", or_nothing(&token.site)),
             fixed("JOBS", or_nothing(&token.jobs.join(","))),
             fixed("CREATED-BY", or_nothing(&token.created_by)),
+            fixed("LABELS", super::views::labels(&token.labels)),
         ]
     })
 }
@@ -59,6 +60,7 @@ pub fn members(members: &[Member], now_ms: u64, wide: bool) -> Table {
             moving("EXPIRES-IN", left(now_ms, member.expires_at_ms)),
             moving("RENEWED", since(now_ms, member.issued_at_ms)),
             fixed("ROOT", or_nothing(&member.root)),
+            fixed("LABELS", super::views::labels(&member.labels)),
         ]
     })
 }

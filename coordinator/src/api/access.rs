@@ -11,11 +11,12 @@ use crate::restore_hold::RestoreHold;
 use crate::security::{CoordinatorCertificates, seal_authority};
 use crate::workers::check_name;
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::placement::{Tier, check_site};
+use ef_proto::placement::{SiteSelector, Tier, check_site};
 use ef_proto::status::CredentialStatus;
 use ef_proto::wire::generated::access::access_server;
 use ef_proto::wire::generated::access::{self as wire, *};
 use ef_tls::{AccessToken as Text, ClusterKey, MemberRole, TokenSecret, check_public_key, fingerprint};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,6 +120,30 @@ fn check_member_name(role: MemberRole, name: &str) -> std::result::Result<(), Er
     }
 }
 
+fn check_fixed_labels(labels: &BTreeMap<String, String>, role: &str) -> std::result::Result<(), Error> {
+    const LABELS_MAX: usize = 32;
+
+    if !labels.is_empty() && !matches!(MemberRole::parse(role), Some(MemberRole::Worker | MemberRole::Site)) {
+        return Err(Error::invalid("only the token of a worker or site can fix labels"));
+    }
+    if labels.len() > LABELS_MAX {
+        return Err(Error::invalid(format!("a token can fix at most {LABELS_MAX} labels")));
+    }
+    if labels.contains_key(SiteSelector::NAME) {
+        return Err(Error::invalid(
+            "`site` in a selector is the site's name, and not a label; restrict it with --site",
+        ));
+    }
+
+    for text in labels.iter().flat_map(|(key, value)| [key, value]) {
+        limits::check_name("label", text)?;
+        if text.is_empty() || text.trim() != text || text.contains(char::is_control) {
+            return Err(Error::invalid(format!("{text:?} is not accepted in a label, which is KEY=VALUE")));
+        }
+    }
+    Ok(())
+}
+
 fn check_user_token(name: &str, level: UserRole, uses: u32, jobs: &[String]) -> std::result::Result<(), Error> {
     if name.is_empty() {
         return Err(Error::invalid("a token for a person needs a name, which the audit log records with each change"));
@@ -178,6 +203,7 @@ impl access_server::Access for AccessService {
             name: request.name,
             tier: None,
             site: String::new(),
+            labels: BTreeMap::new(),
             previous_key: if proven { caller.proof.clone() } else { key.clone() },
             key,
             root: security.root().map(|root| root.to_string()).unwrap_or_default(),
@@ -201,9 +227,11 @@ impl access_server::Access for AccessService {
     async fn create_token(&self, request: Request<CreateTokenRequest>) -> Result<CreateTokenResponse> {
         let (handle, request) = guard::split_request(&self.handle, request);
         let at_ms = self.read_token_clock()?;
-        let CreateTokenRequest { role: role_name, tier, site, uses, lifetime_ms, name, jobs, takeover } = request;
+        let CreateTokenRequest { role: role_name, tier, site, uses, lifetime_ms, name, jobs, takeover, labels } =
+            request;
         limits::check_name("name", &name)?;
         limits::check_name("site", &site)?;
+        check_fixed_labels(&labels, &role_name)?;
 
         let grants = match (UserRole::parse(&role_name), MemberRole::parse(&role_name)) {
             (Some(level), _) => {
@@ -218,7 +246,7 @@ impl access_server::Access for AccessService {
                     Error::invalid(format!("unknown tier `{tier}`; device, gateway, regional and cloud are accepted"))
                 };
                 let tier = if tier.is_empty() { None } else { Some(Tier::parse(&tier).ok_or_else(unknown)?) };
-                TokenGrant::Join { role, tier, site, takeover }
+                TokenGrant::Join { role, tier, site, takeover, labels }
             }
             (None, None) => {
                 let message = format!(

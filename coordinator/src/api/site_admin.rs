@@ -5,10 +5,12 @@ use crate::fleet::FleetHub;
 use crate::leader::{LeaderHandle, limits};
 use crate::meta::fleet::{FleetChange, upgrade_state};
 use crate::meta::hex;
+use crate::system_clock::read_system_ms;
 use crate::upgrade_waves::{stage, wave_sizes};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{SiteSelector, Tier};
 use ef_proto::wire::generated::control::*;
+use ef_tls::MemberRole;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -199,6 +201,16 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
                 );
             }
             Some(_) => {}
+        }
+
+        let members = handle.list_members(read_system_ms()).await?;
+        let member = members.iter().find(|member| member.role == MemberRole::Site.name() && member.name == name);
+        let mut changed_labels = request.set_labels.keys().chain(&request.remove_labels);
+        if let Some(key) = changed_labels.find(|key| member.is_some_and(|member| member.labels.contains_key(*key))) {
+            let message = format!(
+                "the join token of `{name}` fixes its label `{key}`; start it with another token to change that"
+            );
+            return Err(Error::new(ErrorCode::Conflict, message).into());
         }
 
         let settings =

@@ -76,6 +76,9 @@ pub enum TokenGrant {
         /// Whether a machine may take over the name of a member that is not connected, as after a lost disk.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         takeover: bool,
+        /// Labels that the machine must have.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        labels: BTreeMap<String, String>,
     },
     Call {
         name: String,
@@ -91,6 +94,9 @@ pub struct MemberRecord {
     pub name: String,
     pub tier: Option<Tier>,
     pub site: String,
+    /// The labels that its join token has fixed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     /// SHA-256 of the member's public key.
     pub key: String,
     /// Hash of the key that the machine used when it requested its current certificate. It stays valid because the
@@ -138,6 +144,7 @@ impl MemberRecord {
             name,
             tier: None,
             site: String::new(),
+            labels: BTreeMap::new(),
             key: String::new(),
             previous_key: String::new(),
             root: String::new(),
@@ -158,8 +165,8 @@ impl MemberRecord {
         self.expires_at_ms.saturating_add(grace) <= now_ms
     }
 
-    /// Rejects a worker or site that reports a tier or site name other than the one granted by its join token.
-    pub fn check_place(&self, tier: Tier, site: &str) -> Result<(), Error> {
+    /// Rejects a worker or site that reports a tier, site name or label other than the one granted by its join token.
+    pub fn check_place(&self, tier: Tier, site: &str, labels: &BTreeMap<String, String>) -> Result<(), Error> {
         let wrong = |what: &str, found: &dyn std::fmt::Display, granted: &dyn std::fmt::Display| {
             let message = format!(
                 "`{}` joined for the {what} `{granted}`, but reports that it is in `{found}`; a member may \
@@ -176,6 +183,14 @@ impl MemberRecord {
 
         if !self.site.is_empty() && !fits(&self.site, site) {
             return wrong("site", &site, &self.site);
+        }
+
+        if let Some((key, value)) = self.labels.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
+            return Err(denied(format!(
+                "the join token of `{}` fixes the label {key}={value}, which it does not report; restart it, or \
+                 give it --label {key}={value} if it runs an earlier release",
+                self.name
+            )));
         }
         Ok(())
     }
@@ -256,10 +271,10 @@ impl AccessState {
         }
 
         let token = self.tokens.get(&member.token);
-        // A token replaces only members of the tier and sites that it is for.
+        // A token replaces only members of the tier, sites and labels that it is for.
         let replaces = |known: &MemberRecord| {
             token.is_some_and(|token| matches!(token.grants, TokenGrant::Join { takeover: true, .. }))
-                && (known.tier, &known.site) == (member.tier, &member.site)
+                && (known.tier, &known.site, &known.labels) == (member.tier, &member.site, &member.labels)
         };
 
         if let Some(known) = known
@@ -360,7 +375,13 @@ mod tests {
         TokenRecord {
             id: id.into(),
             hash: format!("hash of {id}"),
-            grants: TokenGrant::Join { role: MemberRole::Worker, tier: None, site: String::new(), takeover: false },
+            grants: TokenGrant::Join {
+                role: MemberRole::Worker,
+                tier: None,
+                site: String::new(),
+                takeover: false,
+                labels: BTreeMap::new(),
+            },
             created_by: "anna".into(),
             created_at_ms: 0,
             expires_at_ms: DAY,
@@ -376,6 +397,7 @@ mod tests {
             name: name.into(),
             tier: Some(Tier::Gateway),
             site: "plant-a/*".into(),
+            labels: [("plant".into(), "a".into())].into(),
             key: key.into(),
             previous_key: String::new(),
             root: "r1".into(),
@@ -461,11 +483,14 @@ mod tests {
     }
 
     #[test]
-    fn machine_is_bound_to_the_tier_and_site_of_its_token() {
+    fn machine_is_bound_to_the_tier_site_and_labels_of_its_token() {
         let member = member("w1", "k1", "t", 0);
-        assert_eq!(member.check_place(Tier::Gateway, "plant-a/line-3"), Ok(()));
-        assert!(member.check_place(Tier::Cloud, "plant-a/line-3").is_err());
-        assert!(member.check_place(Tier::Gateway, "plant-b").is_err());
+        let labels = |plant: &str| [("plant".to_string(), plant.to_string()), ("line".into(), "3".into())].into();
+        assert_eq!(member.check_place(Tier::Gateway, "plant-a/line-3", &labels("a")), Ok(()));
+        assert!(member.check_place(Tier::Cloud, "plant-a/line-3", &labels("a")).is_err());
+        assert!(member.check_place(Tier::Gateway, "plant-b", &labels("a")).is_err());
+        assert!(member.check_place(Tier::Gateway, "plant-a/line-3", &labels("b")).is_err());
+        assert!(member.check_place(Tier::Gateway, "plant-a/line-3", &BTreeMap::new()).is_err());
     }
 
     #[test]

@@ -141,7 +141,8 @@ impl ParentFlags {
         let tier = kept.tier(MemberRole::Site, self.tier)?.or(known.tier).unwrap_or(Tier::Gateway);
         let labels = if self.labels.is_empty() { known.labels } else { self.labels };
         StoredSiteIdentity { site: site.clone(), tier: Some(tier), labels: labels.clone(), boot }.save(&directory)?;
-        let labels = if CLUSTER { settings::labels(labels, &settings::load(data_dir)) } else { labels };
+        let mut labels = if CLUSTER { settings::labels(labels, &settings::load(data_dir)) } else { labels };
+        kept.apply_fixed_labels(&mut labels);
         if kept.coordinator != urls {
             kept.coordinator.clone_from(&urls);
             kept.save(&directory)?;

@@ -21,6 +21,7 @@ use crate::{
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::Enrolled;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub struct StoredIdentity {
     /// site names. Empty: any.
     pub tier: String,
     pub site: String,
+    /// The labels that the join token has fixed.
+    pub labels: BTreeMap<String, String>,
     /// The member's TLS credentials. They contain no certificate until it has joined the cluster.
     pub credentials: TlsCredentials,
     /// A new private key for which a certificate was requested but is not stored yet. It is kept in case the

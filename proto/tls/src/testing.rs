@@ -137,6 +137,7 @@ impl Access for MockEnrolmentServer {
             expires_at_ms: issued.expires_at_ms,
             tier: state.tier.clone(),
             site: state.site.clone(),
+            labels: Default::default(),
         }))
     }
 

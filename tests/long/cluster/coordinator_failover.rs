@@ -40,7 +40,7 @@ fn coordinators_are_upgraded_and_downgraded_one_at_a_time_under_load() {
             group.restart(0);
             group.await_voters(3);
         }
-        let level = if flags.is_empty() { 3 } else { 1 };
+        let level = if flags.is_empty() { 4 } else { 1 };
         assert!(wait::until(PATIENCE, || group.listed(0).iter().all(|it| it["feature_level"] == level)));
     }
     assert_eq!(job.restarts(&group.ctl), 0);

@@ -55,6 +55,8 @@ pub struct ResolvedWorkerSetup {
     pub worker: WorkerId,
     pub tier: Tier,
     pub site: String,
+    /// Has the labels that the join token has fixed.
+    pub membership: StoredIdentity,
     pub urls: Vec<String>,
     pub coordinator: CoordinatorEndpoint,
     pub exchange: Arc<NetworkExchange>,
@@ -112,7 +114,7 @@ impl WorkerStartFlags {
 
         let worker = WorkerId(member::identity(member.current(), MemberRole::Worker)?.name);
         let coordinator = CoordinatorEndpoint::Known(coordinators, member);
-        Ok(ResolvedWorkerSetup { data_dir, worker, tier, site, coordinator, urls, exchange })
+        Ok(ResolvedWorkerSetup { data_dir, worker, tier, site, membership: identity, coordinator, urls, exchange })
     }
 
     fn coordinator_flags(&self) -> CoordinatorFlags<'_> {
@@ -144,6 +146,7 @@ impl WorkerStartFlags {
         };
 
         Ok(ResolvedWorkerSetup {
+            membership: StoredIdentity::default(),
             data_dir,
             worker,
             tier: self.tier.unwrap_or(Tier::Cloud),

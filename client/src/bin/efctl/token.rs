@@ -63,7 +63,10 @@ struct CreateTokenArgs {
     /// Pattern of the sites that the machine may be in, such as hall-*
     #[arg(long, value_name = "PATTERN")]
     site: Option<String>,
-    /// Let a machine reuse the name of a disconnected member, if that member has the same tier and sites
+    /// A label that the worker or site gets, and cannot change; may be given several times
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = ef_proto::placement::label)]
+    labels: Vec<(String, String)>,
+    /// Let a machine reuse the name of a disconnected member, if that member has the same tier, sites and labels
     #[arg(long)]
     takeover: bool,
     /// How many machines may join with the token; 0 for unlimited [default: 1 for workers and sites, 2 for coordinators]
@@ -145,7 +148,7 @@ async fn confirm_credentials(dry_run: bool, session: &mut CliSession) -> Result<
 }
 
 async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CreateTokenArgs { role, tier, site, takeover, uses, expires, name, jobs, dry_run, output } = args;
+    let CreateTokenArgs { role, tier, site, labels, takeover, uses, expires, name, jobs, dry_run, output } = args;
     session.format = output.format;
 
     let machine = matches!(role, Role::Worker | Role::Site | Role::Coordinator);
@@ -167,6 +170,10 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         )));
     }
 
+    if !labels.is_empty() && !matches!(role, Role::Worker | Role::Site) {
+        return Err(Exit::Usage("--label is for workers and sites".into()));
+    }
+
     let uses = uses.unwrap_or(if role == Role::Coordinator { 2 } else { machine.into() });
     let lifetime = expires.unwrap_or(if machine { MACHINE } else { Duration::ZERO });
     if dry_run {
@@ -185,6 +192,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         name: name.unwrap_or_default(),
         jobs,
         takeover,
+        labels: labels.into_iter().collect(),
     };
 
     let response = session.client.create_token(request).await?;

@@ -14,6 +14,7 @@ use crate::meta::access::{
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, fits as matches_pattern};
 use ef_proto::rpc::WorkerHello;
+use ef_proto::wire::generated::control::SiteHello;
 use ef_tls::{AccessToken, MemberRole};
 
 const DAY_MS: u64 = 86_400_000;
@@ -121,22 +122,23 @@ impl<'a> AccessControl<'a> {
         deny_access(format!("`{id}` {problem}"))
     }
 
-    /// Checks that an enrolled worker has the tier and site that its token granted, and is not revoked. A worker
+    /// Checks that an enrolled worker has the tier, site and labels that its token granted, and is not revoked. A worker
     /// that never enrolled is local or has an externally issued certificate.
     pub fn check_worker_may_connect(&self, hello: &WorkerHello) -> Result<(), Error> {
         let id = member_id(MemberRole::Worker, &hello.worker.0);
         match self.state.members.get(&id) {
             None => Ok(()),
             Some(member) if member.revoked => deny_access(format!("`{id}` has been revoked")),
-            Some(member) => member.check_place(hello.tier, &hello.site),
+            Some(member) => member.check_place(hello.tier, &hello.site, &hello.labels),
         }
     }
 
-    pub fn check_site_may_connect(&self, name: &str, tier: Tier) -> Result<(), Error> {
+    pub fn check_site_may_connect(&self, hello: &SiteHello, tier: Tier) -> Result<(), Error> {
+        let name = &hello.site;
         match self.state.members.get(&member_id(MemberRole::Site, name)) {
             None => Ok(()),
             Some(member) if member.revoked => deny_access(format!("site `{name}` has been revoked")),
-            Some(member) => member.check_place(tier, name),
+            Some(member) => member.check_place(tier, name, &hello.labels),
         }
     }
 
@@ -184,7 +186,7 @@ impl<'a> AccessControl<'a> {
                 "the cluster member `{name}` is registered with a different key; it needs a token to join again"
             ));
         }
-        Ok(MemberRecord { tier: member.tier, site: member.site.clone(), ..applicant })
+        Ok(MemberRecord { tier: member.tier, site: member.site.clone(), labels: member.labels.clone(), ..applicant })
     }
 
     fn authorize_join_with_token(&self, applicant: MemberRecord, secret_hash: &str) -> Result<MemberRecord, Error> {
@@ -195,8 +197,8 @@ impl<'a> AccessControl<'a> {
             TokenGrant::Join { site, .. } if is_site && !is_site_name_granted(site, &applicant.name) => {
                 deny_access(format!("token `{}` is for the site `{site}`, not for `{}`", token.id, applicant.name))
             }
-            TokenGrant::Join { role, tier, site, .. } if *role == applicant.role => {
-                Ok(MemberRecord { tier: *tier, site: site.clone(), ..applicant })
+            TokenGrant::Join { role, tier, site, labels, .. } if *role == applicant.role => {
+                Ok(MemberRecord { tier: *tier, site: site.clone(), labels: labels.clone(), ..applicant })
             }
             _ => deny_access(format!("token `{}` does not let a {} join the cluster", token.id, applicant.role.name())),
         }

@@ -138,6 +138,7 @@ impl Enrolment<'_> {
             token: self.token.id.clone(),
             tier,
             site,
+            labels: enrolled.labels.clone(),
             ..kept.clone()
         };
 

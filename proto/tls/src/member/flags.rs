@@ -4,6 +4,7 @@ use super::{Result, StoredIdentity};
 use crate::{AccessToken, MemberRole};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use tonic::transport::Uri;
@@ -123,6 +124,15 @@ impl StoredIdentity {
                 role.name()
             ))),
             (given, granted) => Ok(given.or(granted)),
+        }
+    }
+
+    /// Adds the labels that the token has fixed. They win, so that a wrong label from anywhere locks no machine out.
+    pub fn apply_fixed_labels(&self, labels: &mut BTreeMap<String, String>) {
+        for (key, value) in &self.labels {
+            if let Some(own) = labels.insert(key.clone(), value.clone()).filter(|own| own != value) {
+                tracing::warn!("the label {key}={own} is not used, because the join token fixes {key}={value}");
+            }
         }
     }
 }

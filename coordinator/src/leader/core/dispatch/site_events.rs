@@ -11,7 +11,7 @@ use ef_proto::wire::generated::control::{SiteHello, SiteState};
 impl LeaderCore {
     pub(super) fn handle_site_connected(&mut self, hello: SiteHello, link: SiteChannel, now: u64) -> Result<(), Error> {
         let tier = validate_site_hello(&hello, &self.config)?;
-        self.view().access_control().check_site_may_connect(&hello.site, tier)?;
+        self.view().access_control().check_site_may_connect(&hello, tier)?;
         let has_parent = !self.config.site.is_empty();
         if CLUSTER && has_parent {
             self.sites.check_site_list_capacity(&hello, &self.meta)?;

@@ -11,10 +11,12 @@ use crate::leader::core::effects::LeaderEffect;
 use crate::leader::core::outbox::Outbox;
 use crate::leader::mailbox::SiteChannel;
 use crate::leader::site_list::SiteListSize;
+use crate::meta::access::member_id;
 use crate::meta::{ClusterMetadata, MetaCommand, SiteRecord};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, is_within};
 use ef_proto::wire::generated::control::{SiteHello, SiteJob, SiteState};
+use ef_tls::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -53,7 +55,9 @@ impl SiteRegistry {
         let name = hello.site.clone();
         let previous = self.sites.get(&name).map(|site| &site.record).or_else(|| meta.sites.get(&name));
         let is_same_machine = previous.is_none_or(|previous| is_from_same_machine(&hello, previous));
-        let record = build_record_from_hello(hello, tier, previous, now);
+        let member = meta.access.members.get(&member_id(MemberRole::Site, &name));
+        let fixed_labels = member.map(|member| member.labels.clone()).unwrap_or_default();
+        let record = SiteRecord { fixed_labels, ..build_record_from_hello(hello, tier, previous, now) };
 
         let site = self.sites.entry(name.clone()).or_insert_with(|| RegisteredSite::new(record.clone(), now));
         if !is_same_machine && site.link.is_some() {
@@ -191,6 +195,10 @@ impl RegisteredSite {
         // A report may omit the list of descendants. The known ones then remain, unless no tier has any.
         if let Some(descendants) = report.below.take() {
             record.sites = parse_descendant_sites(name, record.tier, descendants);
+            // The site gets no jobs for a label that contradicts its token, so windows must not wait for such a descendant.
+            for site in record.sites.values_mut() {
+                site.labels.retain(|key, value| record.fixed_labels.get(key).is_none_or(|fixed| fixed == value));
+            }
         } else if descendant_tiers.is_empty() {
             record.sites.clear();
         }

@@ -30,7 +30,8 @@ pub fn token_to_wire(record: &TokenRecord, now: u64) -> Token {
     };
 
     match &record.grants {
-        TokenGrant::Join { role, tier, site, takeover } => {
+        TokenGrant::Join { role, tier, site, takeover, labels } => {
+            token.labels = labels.clone();
             token.takeover = *takeover;
             token.role = role.name().into();
             token.tier = tier.map_or("", Tier::name).into();
@@ -63,5 +64,6 @@ pub fn member_to_wire(member: &MemberRecord, now: u64) -> Member {
         expires_at_ms: member.expires_at_ms,
         state: state.into(),
         root: member.root.clone(),
+        labels: member.labels.clone(),
     }
 }
