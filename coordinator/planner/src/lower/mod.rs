@@ -21,7 +21,7 @@ use crate::replace::bridges::PlannedBridges;
 use crate::replace::meaning::StateMeanings;
 use crate::text::error::{PlannerError, SqlSpan, internal_error};
 use crate::text::limits;
-use ef_proto::connector::DeferredOptions;
+use ef_proto::connector::{DataResidency, DeferredOptions};
 use ef_proto::expr::DEPTH_MAX;
 use ef_proto::function::module;
 use ef_proto::ids::OperatorId;
@@ -60,7 +60,7 @@ pub fn lower_script(script: &BoundScript, options: &PlanOptions) -> Result<Lower
 
 fn lower_job(script: &BoundScript, options: &PlanOptions, filler: FillerColumn) -> Result<LoweredPlan, PlannerError> {
     let settings = config::PlannerSettings::parse(&script.config, options)?;
-    let JobGraph { mut graph, sources, table_constraints, table_parallelisms, statement_spans, .. } =
+    let JobGraph { mut graph, sources, residency, table_constraints, table_parallelisms, statement_spans, .. } =
         build_job_graph(script, &settings, options, filler)?;
 
     let ids = id::compute_operator_ids(&graph);
@@ -73,7 +73,7 @@ fn lower_job(script: &BoundScript, options: &PlanOptions, filler: FillerColumn) 
         catalog: &script.catalog,
         tables: &table_constraints,
         site_keys: &sources.site_key_columns(),
-        residency: &sources.residency_rules(),
+        residency: &residency,
         max_holds_ms: &sources.offline_max_holds_ms(),
         max_behinds_ms: &sources.watermark_max_behinds_ms(),
         job_tier: settings.tier,
@@ -138,6 +138,7 @@ fn validate_plan(plan: &Plan) -> Result<(), PlannerError> {
 struct JobGraph {
     graph: OperatorGraph,
     sources: SourceLowering,
+    residency: BTreeMap<NodeId, DataResidency>,
     table_constraints: BTreeMap<NodeId, PlacementConstraint>,
     table_parallelisms: Vec<(NodeId, u32)>,
     /// For each operator, the SQL position of the statement that it was created for.
@@ -202,6 +203,9 @@ fn lower_inserts(
     lowering.side_outputs.connect_to_side_tables(&sources, catalog, &mut graph, &mut sinks)?;
     let sink_options = sinks.add_sink_operators(catalog, settings, &mut graph)?;
 
+    let mut residency = sources.residency_rules();
+    residency.extend(lowering.lookup_residency);
+
     let mut table_constraints = sources.placement_constraints();
     table_constraints.extend(lowering.lookup_constraints);
     table_constraints.extend(sink_options.iter().map(|(node, common)| (*node, common.constraint.clone())));
@@ -218,7 +222,7 @@ fn lower_inserts(
         .filter_map(|(node, common)| Some((*node, common.sink_parallelism?)))
         .chain(sources.declared_parallelisms())
         .collect();
-    Ok(JobGraph { graph, sources, table_constraints, table_parallelisms, statement_spans, final_inserts })
+    Ok(JobGraph { graph, sources, residency, table_constraints, table_parallelisms, statement_spans, final_inserts })
 }
 
 fn is_model_guard(target: &InsertTarget, script: &BoundScript) -> bool {

@@ -80,7 +80,7 @@ pub struct PlacementRules<'a> {
     pub tables: &'a BTreeMap<NodeId, PlacementConstraint>,
     /// For each source, the columns whose values each belong to a single site (`'site.key'`).
     pub site_keys: &'a BTreeMap<NodeId, Vec<String>>,
-    /// For each source, the columns that must stay in its tier.
+    /// For each source and lookup join, the columns that must stay in its tier.
     pub residency: &'a BTreeMap<NodeId, DataResidency>,
     /// The `'offline.max-hold'` of each source table.
     pub max_holds_ms: &'a BTreeMap<NodeId, u64>,

@@ -89,7 +89,8 @@ impl ResidencyChecker<'_> {
     fn source_table(&self, source: usize) -> &CatalogTable {
         match &self.graph.nodes[source].kind {
             OperatorKind::Source(source) => &self.rules.catalog.tables[&source.table],
-            _ => unreachable!("only source tables have 'residency.columns'"),
+            OperatorKind::LookupJoin(join) => &self.rules.catalog.tables[&join.table],
+            _ => unreachable!("only source and lookup tables have 'residency.columns'"),
         }
     }
 

@@ -16,7 +16,8 @@ use ef_proto::function::Builtin;
 use ef_proto::function::marks::BLENDED;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{
-    AggregateCall, AggregateFunction, Calc, ColumnOrigin, EdgeOutput, OperatorKind, OutputColumn, Source, error_schema,
+    AggregateCall, AggregateFunction, Calc, ColumnOrigin, EdgeOutput, LookupJoin, LookupKeyValue, OperatorKind,
+    OutputColumn, Source, error_schema,
 };
 use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeSet;
@@ -24,7 +25,7 @@ use std::collections::BTreeSet;
 /// A value that `'residency.columns'` forbids to leave its tier, and the table column that it comes from.
 #[derive(Clone, Debug)]
 pub struct RestrictedValue {
-    /// The index of the source node.
+    /// The index of the node that reads the table: a source or a lookup join.
     pub source: usize,
     /// The column that `'residency.columns'` lists.
     pub column: String,
@@ -156,6 +157,9 @@ impl<'a> RestrictionTracer<'a> {
             _ => self.trace_by_column_origins(node)?,
         };
 
+        if let OperatorKind::LookupJoin(join) = &node.kind {
+            self.restrict_looked_up_columns(index, node, join, &mut restrictions);
+        }
         if self.is_federated_sum_of_enough_rows(node) {
             restrictions.fill(None);
         }
@@ -175,6 +179,26 @@ impl<'a> RestrictionTracer<'a> {
             }));
         }
         restrictions
+    }
+
+    /// Adds the restrictions of a lookup table: to its fetched columns, and to the columns that equal its keys.
+    fn restrict_looked_up_columns(
+        &self,
+        index: usize,
+        node: &GraphNode,
+        join: &LookupJoin,
+        output: &mut RestrictedColumns,
+    ) {
+        let first_fetched = self.graph.schema(node.inputs[0][0]).len() - usize::from(node.changelog);
+        let keys = join.keys.iter().filter_map(|key| match key.value {
+            LookupKeyValue::Column(column) => Some((column, &key.field)),
+            LookupKeyValue::Constant(_) => None,
+        });
+
+        for (column, field) in (first_fetched..).zip(&join.right.fields).chain(keys) {
+            let declared = self.find_declared_restriction(index, &field.name);
+            output[column] = self.merge_restrictions(output[column].take(), declared);
+        }
     }
 
     fn find_declared_restriction(&self, source: usize, column: &str) -> Option<RestrictedValue> {

@@ -63,7 +63,7 @@ fn withhold_restricted_columns(
     Ok(())
 }
 
-/// The source nodes whose restricted values an operator's error messages may quote.
+/// The nodes whose tables have restricted values that an operator's error messages may quote.
 fn list_sources_quoted_in_errors(
     tracer: &RestrictionTracer,
     rules: &PlacementRules,
@@ -71,11 +71,6 @@ fn list_sources_quoted_in_errors(
     node: &GraphNode,
 ) -> Vec<usize> {
     match &node.kind {
-        // A source may quote a whole record, including the columns that no query reads.
-        OperatorKind::Source(_) => {
-            let residency = rules.residency.get(&NodeId(index));
-            residency.filter(|residency| !residency.columns.is_empty()).map(|_| index).into_iter().collect()
-        }
         OperatorKind::Calc(calc) => {
             let input = tracer.list_input_restrictions(node, 0);
             let operands = list_operand_columns(calc.project.iter().chain(&calc.filter));
@@ -83,7 +78,9 @@ fn list_sources_quoted_in_errors(
         }
         _ => {
             let inputs = (0..node.inputs.len()).flat_map(|input| tracer.list_input_restrictions(node, input));
-            inputs.flatten().map(|value| value.source).collect()
+            // An operator that reads a table may quote a whole record, including the columns that no query uses.
+            let has_own = rules.residency.get(&NodeId(index)).is_some_and(|residency| !residency.columns.is_empty());
+            inputs.flatten().map(|value| value.source).chain(has_own.then_some(index)).collect()
         }
     }
 }

@@ -50,6 +50,7 @@ use crate::logical::unnest::UnnestNode;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::DFSchema;
 use datafusion_expr::{Distinct, Extension, Filter, LogicalPlan, Projection};
+use ef_proto::connector::DataResidency;
 use ef_proto::expr::{ExprKind, LiteralValue};
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::schema::{DataType, Field};
@@ -69,6 +70,8 @@ pub struct RelationLowering<'a> {
     pub side_outputs: SideOutputs,
     /// The placement of lookup tables, by lookup operator.
     pub lookup_constraints: BTreeMap<NodeId, PlacementConstraint>,
+    /// For each lookup join, the columns of its table that must stay in their tier.
+    pub lookup_residency: BTreeMap<NodeId, DataResidency>,
     /// Whether the plan node being lowered is the input of a filter, with only projections in between.
     pub feeds_filter: bool,
     /// The right side (the versioned table) of the FOR SYSTEM_TIME AS OF join that is being lowered.
@@ -106,6 +109,7 @@ impl<'a> RelationLowering<'a> {
             sources,
             side_outputs: SideOutputs::default(),
             lookup_constraints: BTreeMap::new(),
+            lookup_residency: BTreeMap::new(),
             feeds_filter: false,
             versioned_side: None,
             feeds_versioned_side: false,

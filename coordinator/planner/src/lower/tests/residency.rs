@@ -47,6 +47,27 @@ fn refusal(sql: &str) -> Option<PlannerError> {
 }
 
 #[test]
+fn columns_of_a_lookup_table_stay_in_its_tier() {
+    let job = |columns: &str, sink: &str, selected: &str| {
+        let query = format!(
+            "INSERT INTO {sink} (t) SELECT {selected} FROM cars JOIN owners FOR SYSTEM_TIME AS OF cars.p ON lane = k"
+        );
+        text(&query, "")
+            .replace("'connector' = 'redis'", &format!("'connector' = 'redis', 'residency.columns' = '{columns}'"))
+    };
+
+    for (columns, selected) in [("owner", "UPPER(owner)"), ("k", "lane")] {
+        let error = refusal(&job(columns, "above", selected)).expect("it would leave");
+        assert!(error.message.contains(&format!("column `{columns}` of table `owners`")), "{error}");
+        assert_eq!(refusal(&job(columns, "below", selected)), None);
+    }
+    assert_eq!(refusal(&job("owner", "above", "lane")), None);
+    assert!(
+        refusal(&job("onwer", "below", "lane")).is_some_and(|error| error.message.contains("not a physical column"))
+    );
+}
+
+#[test]
 fn errors_are_withheld_where_they_may_quote_a_restricted_value() {
     let list_private = |query: &str, options: PlanOptions| {
         let plan = plan_part(&text(query, ""), &BTreeMap::new(), options, &AnyModel).expect("accepted").plan;

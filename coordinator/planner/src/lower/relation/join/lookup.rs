@@ -71,6 +71,15 @@ impl RelationLowering<'_> {
 
         let common = CommonTableOptions::parse(&mut remaining)?;
         remaining.finish()?;
+
+        let physical = table.physical_schema();
+        if let Some(column) = common.residency.columns.iter().find(|column| physical.index_of(column).is_none()) {
+            let message = format!(
+                "table `{}`: 'residency.columns': `{column}` is not a physical column of this lookup table",
+                table.name
+            );
+            return Err(OptionError::new("residency.columns", message));
+        }
         Ok(LookupTableOptions { connector, format, lookup, common, deferred })
     }
 
@@ -116,6 +125,7 @@ impl RelationLowering<'_> {
         });
         let port = self.graph.get_or_add_node(operator, vec![left.ports.clone()], schema.clone(), left.is_changelog);
         self.graph.record_deferred_options(port, options.deferred);
+        self.lookup_residency.insert(port.node, options.common.residency);
         if !options.common.constraint.is_any() {
             self.lookup_constraints.insert(port.node, options.common.constraint);
         }
