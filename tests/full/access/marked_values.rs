@@ -50,7 +50,8 @@ fn prepare_failing_jobs(directory: &Path, server: &MockHttpServer) -> Vec<(&'sta
             directory.join(path).display()
         )
     };
-    let (text, number) = ("plate STRING", "plate INT");
+    let text = "plate STRING";
+    let number = "plate INT";
     let local = "'blackhole', 'tier' = 'gateway'";
     let hook = format!("'http', 'url' = '{}', 'format' = 'json', 'tier' = 'gateway'", server.url());
     let lanes = "SELECT lane FROM cars WHERE plate > 0";

@@ -157,13 +157,13 @@ mod tests {
     ) -> (Result<Source>, HiddenSecrets) {
         let (source, given) = planned(options);
         let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        let revealed = RefCell::default();
         let values = ConnectorOptionResolver {
             site: "plant-oslo",
             labels: &labels,
             secrets,
             deferred: &[given],
-            substituted_secrets: revealed,
+            hidden: RefCell::default(),
+            has_missing_reference: Cell::new(false),
         };
         (values.resolve_source_options(ID, &source).map(Cow::into_owned), values.secrets_to_redact())
     }
