@@ -324,10 +324,13 @@ impl JobFile<'_> {
         let options = PlanOptions { name: "test".into(), parallelism: self.parallelism, cut, ..PlanOptions::default() };
         let variables = &self.planner.test.variables;
 
-        planner::plan_part(self.sql, variables, options, self).map_err(|error| {
+        let mut planned = planner::plan_part(self.sql, variables, options, self).map_err(|error| {
             let message = (self.planner.reader.locate_message)(self.sql, &error.to_string());
             TestError::invalid(message).within(self.path.display())
-        })
+        })?;
+        // The rows are the test's own, and its sites have no log.
+        planned.plan.report_all_errors();
+        Ok(planned)
     }
 
     fn plan_at_site(&self, site: &SiteSpec, tiers: &[Tier], lineage: &StreamLineage) -> TestResult<PlannedJob> {

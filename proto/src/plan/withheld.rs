@@ -27,6 +27,11 @@ impl Plan {
         self.config.contains_key(&format!("{WITHHELD_ERRORS}{operator}"))
     }
 
+    /// For a plan that processes no real data.
+    pub fn report_all_errors(&mut self) {
+        self.config.retain(|key, _| !key.starts_with(WITHHELD_ERRORS));
+    }
+
     pub fn mark_restricted_columns_covered(&mut self) {
         self.config.insert(COVERS_COLUMNS.into(), "true".into());
     }

@@ -85,6 +85,13 @@ tests:
         INSERT INTO kept SELECT v, pump FROM readings
     sites: {north: {tier: gateway}}
     steps: [restart: {job: next.sql}, expect: {kept: []}]
+  - name: "failed: B-XY"
+    variables:
+      sql: >-
+        CREATE TABLE private WITH ('residency.columns' = 'pump') LIKE readings;
+        SELECT v FROM private WHERE CAST(pump AS INT) > 0
+    sites: {north: {tier: gateway}}
+    steps: [send: {table: private, rows: [{pump: B-XY, ts: "2026-01-01 00:05:00", v: 1}]}, *nothing]
   - name: "failed: with all links restored"
     sites: {north: {tier: gateway}}
     steps: [cut: north, *send, *nothing]
