@@ -207,23 +207,23 @@ fn assert_older_state_keeps_published_files(work: &Path, (path, options): (&str,
         let files = list_published(folder).into_iter().flat_map(std::fs::read);
         files.filter(|bytes| bytes.len() > 4 && bytes.ends_with(b"PAR1")).count()
     };
-    let write_row = |row: usize| {
+    let write_row = |row: usize, write: &str| {
         std::fs::write(work.join(format!("in/{row}.csv")), format!("{row}\n")).expect("writable");
-        let run = EfctlRun::sql(work, &write).args(&["--state-dir", "state"]);
+        let run = EfctlRun::sql(work, write).args(&["--state-dir", "state"]);
         let mut writer = run.env("EDGEFLOW_SECRET_KEY", secret).start().expect("efctl starts");
         writer.until(|| count_complete_files() == row && count_markers() > 0).expect("the row gets a file of its own");
     };
 
     std::fs::create_dir(work.join("in")).expect("writable");
-    write_row(1);
+    write_row(1, &write);
     let copied = Command::new("cp").args(["-a", "state", "older"]).current_dir(work).status();
     assert!(copied.expect("cp runs").success());
-    write_row(2);
+    write_row(2, &write);
 
     std::fs::remove_file(work.join("in/2.csv")).expect("it exists");
     std::fs::remove_dir_all(work.join("state")).expect("it exists");
     std::fs::rename(work.join("older"), work.join("state")).expect("writable");
-    write_row(3);
+    write_row(3, &write.replacen("WITH (", "WITH ('sink.allow-output-rewind' = 'true', ", 1));
 
     let read = format!(
         "{history} CREATE TABLE found (n INT) WITH ('connector' = 'filesystem', 'format' = 'json', 'path' = 'found');

@@ -120,10 +120,15 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
     service.stop();
     assert!(written(&work.join("kept")).values().all(|times| *times == 1), "nothing has come twice so far");
 
-    // Restore the backup in another directory: rows since the backup are written again.
+    // Restore the backup in another directory: the rows since the backup are written again only with consent.
     std::fs::remove_dir_all(work.join("data")).expect("writable");
     std::fs::rename(work.join("backup"), work.join("moved")).expect("writable");
     service.start(&program, "moved", &[]);
+    service
+        .ctl
+        .wait_job(&job, "a refusal", PATIENCE, |row| row["cause"].to_string().contains("sink.allow-output-rewind"));
+    let rewinding = numbers("").replace("'path' = 'kept',", "'path' = 'kept', 'sink.allow-output-rewind' = 'true',");
+    service.ctl.efctl(&["submit", &service.ctl.write_sql("numbers", &rewinding), "--replace", &job]).success();
     service.await_progress(&job);
     service.ctl.efctl(&["stop", &job, "--wait"]).success();
     let times = written(&work.join("kept"));
