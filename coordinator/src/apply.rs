@@ -258,6 +258,7 @@ mod tests {
             bytes: 0,
             new_bytes: 0,
             generation: 0,
+            losses: None,
         };
         meta.apply(MetaCommand::Complete { job: job.clone(), at_ms: 0, checkpoint });
         meta.apply(MetaCommand::State { job, at_ms: 0, state, reason: String::new(), detail: None });

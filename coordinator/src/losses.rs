@@ -1,5 +1,9 @@
 //! Builds notices from the counters of rows that contribute to no result: late rows, bad rows and rows without a time.
 //! A notice is shown once if they exceed 5 % of a source's rows, with details of the first such row.
+//!
+//! [`ledger`] has the job's totals, from which `efctl why` reports every loss, however small.
+
+pub mod ledger;
 
 use ef_proto::clock::format_timestamp;
 use ef_proto::connector::SinkConnector;
@@ -14,6 +18,8 @@ const SHARE: u64 = 20;
 
 /// A row that is late by more than this, a year, is attributed to a wrong clock instead of disorder.
 const WRONG_CLOCK_MS: i64 = 365 * 86_400_000;
+
+const FAILED_FIELDS: &str = "fields that could not be read";
 
 /// A warning to users that many of a table's rows contribute to no result, for example because they are late.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +87,9 @@ pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64)
         let merges = is_global && plan.inputs_of(op.id).any(|edge| sources.iter().any(|(id, _)| *id == edge.from));
 
         let mut notice = |what: &str, count: u64, rest: String| {
-            let (seen, of) = if merges { (count * SHARE, String::new()) } else { (rows, format!(" of {rows}")) };
+            // A row has many fields, so their count is no part of the rows.
+            let relation = if what == FAILED_FIELDS { format!(" in {rows} rows") } else { format!(" of {rows}") };
+            let (seen, of) = if merges { (count * SHARE, String::new()) } else { (rows, relation) };
             if count > 0 && seen >= rows_min && count.saturating_mul(SHARE) > rows {
                 let key = format!("{what} of table {}", tables.join(", "));
                 let message = format!("{key}: {count}{of}{rest}");
@@ -95,7 +103,7 @@ pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64)
             // A subtask reports the error of a field only while it has no bad row.
             let first_field = if sum(Counter::BadRows) == 0 { first.clone() } else { String::new() };
             notice("bad rows", sum(Counter::BadRows), first);
-            notice("fields that could not be read", sum(Counter::FailedFields), first_field);
+            notice(FAILED_FIELDS, sum(Counter::FailedFields), first_field);
             for InputWarning { subject, detail, remedy, .. } in select_warnings(&mine, rows_min) {
                 let key = format!("table `{}`: {subject}", source.table);
                 notices.push(LossNotice { message: format!("{key}, {detail}. {remedy}"), key });
@@ -339,9 +347,9 @@ mod tests {
     fn failed_field_notice_does_not_quote_a_bad_row() {
         let fields = SubtaskLoad { first_bad: Some("in.csv:7".into()), ..load(1, 90).with(Counter::FailedFields, 9) };
         let alone = messages(std::slice::from_ref(&fields), 0);
-        assert_eq!(alone, ["fields that could not be read of table `a`: 9 of 90; the first error: in.csv:7"]);
+        assert_eq!(alone, ["fields that could not be read of table `a`: 9 in 90 rows; the first error: in.csv:7"]);
 
         let both = messages(&[fields.with(Counter::BadRows, 10)], 0);
-        assert_eq!(both[1], "fields that could not be read of table `a`: 9 of 100");
+        assert_eq!(both[1], "fields that could not be read of table `a`: 9 in 100 rows");
     }
 }

@@ -13,11 +13,13 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
 mod contents;
+mod losses;
 pub mod pack;
 #[cfg(test)]
 mod tests;
 
 pub use contents::StateSummary;
+pub use losses::LossCounts;
 
 /// The metadata of one completed checkpoint: everything that is needed to restore it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -37,6 +39,9 @@ pub struct Manifest {
     /// The [`Plan::state_description`] of the plan that took the checkpoint.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub state_description: String,
+    /// What the job had lost up to this checkpoint, over all of its restarts. `None`: nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses: Option<Box<LossCounts>>,
 }
 
 /// The checkpointed state of all subtasks of one operator.
@@ -71,6 +76,10 @@ pub struct SubtaskState {
     /// has reached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watermark: Option<i64>,
+    /// What the subtask has lost between its deployment and the barrier. Only acknowledgements have it, unless their
+    /// worker is of an older version: the leader moves it into [`Manifest::losses`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses: Option<Box<LossCounts>>,
 }
 
 /// The file format of a subtask's keyed state in a checkpoint.

@@ -336,9 +336,9 @@ fn stalls(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     }
 }
 
-/// Writes the Prometheus counters of lost rows. This cluster's counts reset when the leader changes and the counts of
-/// edge sites do not, so they get separate labels (`at="here"`, `at="sites"`). Nothing is written until all subtasks
-/// and sites have reported: a partial sum would look like a counter reset, and later reports like new losses.
+/// Writes the Prometheus counters of lost rows, those of this cluster (`at="here"`) apart from those of edge sites
+/// (`at="sites"`). Nothing is written until all subtasks and sites have reported: a partial sum would look like a counter
+/// reset, and later reports like new losses.
 fn losses(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     for counter in Counter::ALL.into_iter().filter(|counter| counter.is_told()) {
         let name = counter.metric();

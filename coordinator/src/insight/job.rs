@@ -3,8 +3,9 @@
 use super::bottleneck::JobLoad;
 use super::finding::{self, FindingSeverity, FindingSubject};
 use super::formatting::format_count_with_noun;
+use super::losses::JobLoss;
 use crate::stall::StallKind;
-use ef_proto::counters::{Counter, CounterKind};
+use ef_proto::counters::Counter;
 use ef_proto::error::ErrorKind;
 use ef_proto::job_state::JobState;
 use ef_proto::plan::Plan;
@@ -29,8 +30,9 @@ pub struct JobDiagnosisInput<'a> {
     pub is_changing: bool,
     /// How busy the job's tasks are. None if the job has not run since this process became the leader.
     pub loads: Option<&'a JobLoad<'a>>,
-    /// The counters of lost rows that have grown recently, each as (counter, total, first bad row).
-    pub losses: Vec<(Counter, u64, Option<&'a str>)>,
+    pub losses: Vec<JobLoss>,
+    /// The problem of the savepoint that the job was stopped with.
+    pub savepoint: Option<Finding>,
     /// The lasting problems of the job's inputs, each with its table.
     pub input_warnings: Vec<(&'a str, &'a InputWarning)>,
     /// The current problems of the job's learners, each with its remedy on a second line.
@@ -60,7 +62,10 @@ pub fn diagnose_job_problems(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     found.extend(facts.slow_clocks.iter().map(|(site, time_ms)| slow_clock(facts.job, site, *time_ms)));
     found.extend(facts.input_warnings.iter().map(|(table, warning)| describe_input(facts.job, table, warning)));
     found.extend(facts.model_warnings.iter().map(|warning| describe_learner(facts.job, warning)));
-    found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
+    let describe_loss = |loss: &JobLoss| super::losses::describe_loss(facts.job, loss, facts.state.has_ended());
+    found.extend(facts.losses.iter().filter(|loss| loss.is_recent).map(describe_loss));
+    let past_losses: Vec<Finding> = facts.losses.iter().filter(|loss| !loss.is_recent).map(describe_loss).collect();
+    found.extend(facts.savepoint.take());
     found.extend(facts.restored_sites.iter().map(|site| describe_restored_site(facts.job, site)));
     found.extend(facts.autoscale.take());
     found.extend(facts.plan.into_iter().flat_map(|plan| super::outdated_plan::list_findings(facts.job, plan)));
@@ -82,6 +87,7 @@ pub fn diagnose_job_problems(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     if found.is_empty() {
         found.push(well(&facts));
     }
+    found.extend(past_losses);
 
     finding::sort_findings_by_severity(&mut found);
     found
@@ -207,11 +213,13 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
              'watermark.max-behind' limits how far behind a clock may be.",
             &["efctl describe job JOB"],
         ),
-        StallKind::EventTime if facts.losses.iter().any(|(counter, ..)| *counter == Counter::LateRows) => (
-            "holds results back",
-            "Rows arrive, but their times are old. Set the clock of the devices that send them.",
-            &["efctl events JOB"],
-        ),
+        StallKind::EventTime if facts.losses.iter().any(|loss| loss.is_recent && loss.counter == Counter::LateRows) => {
+            (
+                "holds results back",
+                "Rows arrive, but their times are old. Set the clock of the devices that send them.",
+                &["efctl events JOB"],
+            )
+        }
         StallKind::EventTime => (
             "holds results back",
             "Restore the source or site that sends no rows, or give the table a 'scan.watermark.idle-timeout'.",
@@ -265,43 +273,6 @@ fn describe_input(job: FindingSubject<'_>, table: &str, warning: &InputWarning) 
 fn describe_learner(job: FindingSubject<'_>, warning: &str) -> Finding {
     let (text, remedy) = warning.rsplit_once('\n').unwrap_or((warning, ""));
     job.build_finding(FindingSeverity::Warning, "learner", text.into(), remedy, &["efctl get models".into()])
-}
-
-/// Whether the growth of a counter is a finding.
-pub fn is_diagnosed(counter: Counter) -> bool {
-    counter.kind() == CounterKind::Loss || counter == Counter::FlatImages
-}
-
-fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {
-    if counter == Counter::FlatImages {
-        let text = format!("Models may find nothing in {sum} {counter}.");
-        return job.build_finding(FindingSeverity::Notice, "input", text, counter.help(), &[]);
-    }
-
-    let first = first.map(|first| format!(" The first: {first}")).unwrap_or_default();
-    let mend = match counter {
-        Counter::BadRows | Counter::FailedFields => {
-            "Fix the sender, or the table's columns and format. An 'error.table' keeps such rows; if the \
-             table has an error table, look for the rows there."
-        }
-        Counter::DroppedRows => {
-            "The job's events and log show which rows are skipped. A sink's 'error.table' keeps the rows \
-             that its server rejects; if the sink has an error table, look for the rows there."
-        }
-        Counter::UnmatchedRetractions => {
-            "Results may be wrong. Declare the PRIMARY KEY of changelog tables, read them from their beginning, and \
-             check that the state TTL is long enough. A job that release 0.2 started applies changes by key only \
-             after a start without state."
-        }
-        Counter::LateRows => {
-            "The job's events show how late the rows are. If by years, set the sender's clock. If their site was \
-             offline, raise 'offline.max-hold'. Otherwise allow more out-of-orderness in WATERMARK FOR. A \
-             'late.table' keeps late rows."
-        }
-        _ => "The job's events and log show which rows are skipped.",
-    };
-    let text = format!("The job skips some input: {sum} {counter}. {}{first}", counter.help());
-    job.build_finding(FindingSeverity::Warning, "losses", text, mend, &[format!("efctl describe job {}", job.id)])
 }
 
 fn well(facts: &JobDiagnosisInput<'_>) -> Finding {

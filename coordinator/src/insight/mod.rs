@@ -11,8 +11,10 @@ pub mod finding;
 pub(crate) mod formatting;
 pub mod history;
 pub mod job;
+pub mod losses;
 mod outdated_plan;
 pub mod rows;
+pub mod savepoints;
 pub mod sites;
 pub mod subtask_rates;
 #[cfg(test)]

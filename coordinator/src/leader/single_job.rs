@@ -78,6 +78,9 @@ pub fn create_leader(
         .chain(start_epoch)
         .map(restored_checkpoint_record)
         .collect();
+    if let (Some(restored), Some(manifest)) = (record.checkpoints.last_mut(), &start) {
+        restored.losses = CheckpointRecord::from_restored_manifest(manifest, 0).losses;
+    }
 
     let (proposal_sender, proposal_receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (output_sender, output_receiver) = mpsc::channel(QUEUE_CAPACITY);
@@ -106,6 +109,7 @@ fn restored_checkpoint_record(epoch: Epoch) -> CheckpointRecord {
         bytes: 0,
         new_bytes: 0,
         generation: 0,
+        losses: None,
     }
 }
 

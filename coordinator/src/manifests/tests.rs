@@ -29,6 +29,7 @@ pub(crate) fn manifest(epoch: u64, incarnation: u64, files: impl IntoIterator<It
         }],
         models: Default::default(),
         state_description: String::new(),
+        losses: None,
     }
 }
 

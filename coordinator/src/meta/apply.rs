@@ -47,7 +47,10 @@ impl ClusterMetadata {
             MetaCommand::Fleet(change) => self.fleet.get_or_insert_default().apply(*change),
             MetaCommand::Group(change) => self.group.apply(*change, &mut self.access),
             MetaCommand::Totals { job, totals } => {
-                self.running(&job).into_iter().for_each(|job| job.totals = Some(totals.clone()))
+                // The last counts of a job's tasks arrive after its end.
+                if let Some(job) = self.jobs.get_mut(&job) {
+                    job.totals = Some(totals);
+                }
             }
             MetaCommand::SavepointDisposing { id } => {
                 self.savepoints.entry(id).and_modify(|savepoint| savepoint.is_being_disposed = true);
@@ -259,8 +262,12 @@ impl ClusterMetadata {
         let (restored_from, checkpoints) = match (restore, self.jobs.get(&id)) {
             (Some((from, record)), _) => (from, vec![record]),
             // A job from the parent coordinator that has finished reading its inputs keeps its checkpoints, so that it
-            // does not read the inputs again when it gets new SQL.
-            (None, Some(job)) if job.state == JobState::Finished => (String::new(), job.checkpoints.clone()),
+            // does not read the inputs again when it gets new SQL. The parent has added up its losses so far.
+            (None, Some(job)) if job.state == JobState::Finished => {
+                let mut checkpoints = job.checkpoints.clone();
+                checkpoints.iter_mut().for_each(|checkpoint| checkpoint.losses = None);
+                (String::new(), checkpoints)
+            }
             (None, _) => (String::new(), Vec::new()),
         };
 

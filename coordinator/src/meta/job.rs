@@ -1,6 +1,7 @@
 //! The replicated record of one job.
 
 use super::change::{PlanChange, ReplacementStatus};
+use super::losses::{CheckpointLosses, ReportedLosses};
 use super::{JobModelVersions, JobOwnership, SitePartsMode, TierSplit, hex};
 use crate::failure::{FailureDetail, JobFailure};
 use ef_proto::checkpoint::{Manifest, path};
@@ -90,14 +91,16 @@ pub struct JobRecord {
     pub sequence: u64,
 }
 
-/// What a job has accumulated over its restarts, for the next leader to continue from. A single coordinator does not
-/// record it, because its own restarts must not use up the attempts of a job's restart strategy.
+/// What a job has accumulated over its restarts, for the next leader to continue from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunTotals {
-    /// The attempts of the restart strategy, and the time of the last restart.
+    /// The attempts of the restart strategy, and the time of the last restart. A single coordinator does not record
+    /// them, because its own restarts must not use up the attempts.
     pub restarts: (u32, Option<u64>),
-    /// The rows that earlier execution attempts have lost.
+    /// The rows that the job lost under a release whose checkpoints had no counts.
     pub lost: CounterValues,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported: Option<Box<ReportedLosses>>,
 }
 
 /// The placement of a deployed failover region: which worker runs each of its subtasks.
@@ -125,6 +128,9 @@ pub struct CheckpointRecord {
     /// The sequence number of the set of ML model versions that the job uses after this checkpoint.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
+    /// What the job had lost up to this checkpoint. None: nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses: Option<Box<CheckpointLosses>>,
 }
 
 impl CheckpointRecord {
@@ -138,6 +144,10 @@ impl CheckpointRecord {
             completed_at_ms: now,
             bytes: manifest.files().map(|file| file.bytes).sum(),
             new_bytes: 0,
+            losses: manifest
+                .losses
+                .clone()
+                .map(|total| Box::new(CheckpointLosses { total: *total, deployments: Vec::new() })),
         }
     }
 }
@@ -223,6 +233,11 @@ impl JobRecord {
     /// The checkpoint that a restart restores.
     pub fn latest_checkpoint(&self) -> Option<&CheckpointRecord> {
         self.checkpoints.last()
+    }
+
+    /// What the job had lost up to its latest checkpoint. None: nothing.
+    pub fn checkpointed_losses(&self) -> Option<&CheckpointLosses> {
+        self.latest_checkpoint()?.losses.as_deref()
     }
 
     /// The path of a checkpoint's manifest, from which another job can start.

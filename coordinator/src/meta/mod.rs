@@ -13,6 +13,7 @@ pub mod fleet;
 pub mod group;
 pub mod hex;
 mod job;
+mod losses;
 mod ownership;
 mod released_names;
 mod saved_state;
@@ -29,6 +30,7 @@ pub use job::{
     CheckpointRecord, DeployedRegion, EventDetail, JobEventRecord, JobRecord, PendingJobChange, RunTotals,
     StopParameters,
 };
+pub use losses::{CheckpointLosses, DeploymentLosses, ReportedLosses};
 pub use ownership::{JobOwnership, OwnedSubmission};
 pub use saved_state::JobEndpoints;
 pub use scoring::{JobModelVersions, ModelAssignmentChange};

@@ -42,6 +42,7 @@ fn complete(job: &str, epoch: u64) -> MetaCommand {
         bytes: 10,
         new_bytes: 3,
         generation: 0,
+        losses: None,
     };
     MetaCommand::Complete { job: JobId(job.into()), at_ms: 8, checkpoint }
 }

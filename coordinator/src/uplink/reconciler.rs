@@ -536,7 +536,7 @@ fn without_drift(state: &SiteState) -> SiteState {
 /// Returns a site's status without the counters that change with every row, so that they do not trigger a report to the
 /// parent. Messages about lost rows are kept, because a new one should trigger a report.
 fn without_numbers(state: &SiteState) -> SiteState {
-    let said = |losses: &Losses| losses.with_counts(&Default::default());
+    let said = |losses: &Losses| Losses { counted_since_ms: 0, ..losses.with_counts(&Default::default()) };
     let job = |job: &SiteJob| {
         let counted = Some(job.counted.as_ref().map(said).unwrap_or_default());
         SiteJob { backlog: None, losses: None, counted, kept: None, holdings: None, ..job.clone() }
@@ -552,11 +552,12 @@ fn with_jobs(state: &SiteState, job: impl Fn(&SiteJob) -> SiteJob) -> SiteState 
     SiteState { jobs: jobs(&state.jobs), statuses, free_bytes: 0, ..state.clone() }
 }
 
-/// The lost rows counted here since this site's leader started. The parent accumulates them.
+/// The rows that this site's own tasks have lost since the job was submitted here. The parent accumulates them.
 fn counted(job: &Job) -> Losses {
     let all = job.losses.clone().unwrap_or_default();
     let kept = job.kept_losses.clone().unwrap_or_default();
-    all.with_counts(&all.counts().with(&kept.counts(), u64::saturating_sub))
+    let own = all.with_counts(&all.counts().with(&kept.counts(), u64::saturating_sub));
+    Losses { counted_since_ms: job.submitted_at_ms, ..own }
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ fn subtask() -> impl Strategy<Value = SubtaskState> {
             keyed,
             blob,
             ended,
+            losses: None,
             watermark: ended.then_some(i64::from(from) - 1),
             contents: ended.then_some(StateSummary {
                 windows: index.into(),
@@ -47,6 +48,7 @@ fn manifest() -> impl Strategy<Value = Manifest> {
             operators,
             models: Default::default(),
             state_description: String::new(),
+            losses: None,
         },
     )
 }
@@ -88,6 +90,7 @@ fn manifest_of_a_newer_version_is_refused_by_its_number() {
         operators: Vec::new(),
         models: Default::default(),
         state_description: String::new(),
+        losses: None,
     };
     let mut bytes = manifest.encode();
     bytes[4] = 9;

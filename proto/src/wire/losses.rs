@@ -32,7 +32,8 @@ impl Losses {
 
     /// The same messages with other counts.
     pub fn with_counts(&self, counts: &CounterValues) -> Losses {
-        Losses { said: self.said.clone(), model_warnings: self.model_warnings.clone(), ..Losses::new(counts) }
+        let Losses { late_rows, bad_rows, dropped_rows, lost_rows, others, .. } = Losses::new(counts);
+        Losses { late_rows, bad_rows, dropped_rows, lost_rows, others, ..self.clone() }
     }
 
     /// The counters that have dedicated protobuf fields instead of entries in the map of counters. Older versions write

@@ -312,6 +312,7 @@ impl StoreModel {
             operators: vec![operator],
             models: Default::default(),
             state_description: String::new(),
+            losses: None,
         };
         let at = self.at(&path::manifest(Epoch(named)));
         std::fs::create_dir_all(at.parent().expect("below the root")).expect("writable");

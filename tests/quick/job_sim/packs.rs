@@ -68,7 +68,7 @@ async fn upload_snapshot(
     incarnation: Incarnation,
     epoch: Epoch,
 ) -> Result<UploadedSnapshot> {
-    let SubtaskSnapshot { subtask, blob, staged_files, state_summary: contents, watermark } = snapshot;
+    let SubtaskSnapshot { subtask, blob, staged_files, state_summary: contents, watermark, .. } = snapshot;
     let mut state = SubtaskState { index: subtask.index, ..SubtaskState::default() };
     let mut notification = None;
 

@@ -285,6 +285,7 @@ impl SimCluster {
                     completed_at_ms: self.now,
                     bytes: 1,
                     new_bytes: 0,
+                    losses: None,
                 };
                 let event = self.planned(id, *request, job, planned, Some((place, record)));
                 self.step_core(event);

@@ -18,6 +18,7 @@ pub use withheld::WithheldMessages;
 pub use work::WorkClock;
 
 use crate::sync::lock;
+use ef_proto::checkpoint::LossCounts;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, SubtaskId};
@@ -183,6 +184,20 @@ impl OperatorMetrics {
         let mut counts = self.time.counts();
         counts.add(&Counter::ALL.into_iter().map(|counter| (counter, self.get(counter))).collect());
         counts
+    }
+
+    /// What the subtask has lost since it was deployed, for a checkpoint.
+    pub fn snapshot_losses(&self) -> Box<LossCounts> {
+        let mut first_bad = self.first_error.get().or(self.field_error.get()).cloned();
+        if let Some(message) = &mut first_bad {
+            self.stall_reasons.hide_secrets(message);
+            if Feature::Site.is_built()
+                && let Some(withheld) = self.withheld.get()
+            {
+                withheld.replace_message(message);
+            }
+        }
+        Box::new(LossCounts::of_subtask(&self.counts(), first_bad.as_deref()))
     }
 }
 

@@ -112,6 +112,8 @@ pub struct SubtaskSnapshot {
     pub state_summary: Option<StateSummary>,
     /// See [`ef_proto::checkpoint::SubtaskState::watermark`].
     pub watermark: Option<i64>,
+    /// What the subtask has lost between its deployment and the barrier.
+    pub losses: Box<ef_proto::checkpoint::LossCounts>,
 }
 
 /// The sending end of the channel on which a job's tasks report events to the worker. The channel is bounded, so a task

@@ -295,6 +295,7 @@ impl SteppedCluster {
             operators: operators.collect(),
             models: Default::default(),
             state_description: self.plan.state_description.clone(),
+            losses: None,
         };
 
         self.store.delete_other_checkpoints(&manifest);

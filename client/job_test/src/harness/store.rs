@@ -51,7 +51,7 @@ impl MemoryCheckpointStore {
 
 impl CheckpointStore for MemoryCheckpointStore {
     fn upload_snapshot(&mut self, snapshot: SubtaskSnapshot, _parallelism: u32) -> Result<Vec<UploadedSnapshot>> {
-        let SubtaskSnapshot { subtask, blob, staged_files, state_summary: contents, watermark } = snapshot;
+        let SubtaskSnapshot { subtask, blob, staged_files, state_summary: contents, watermark, .. } = snapshot;
         let mut state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
         let mut notification = None;
 

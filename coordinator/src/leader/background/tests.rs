@@ -73,6 +73,7 @@ fn checkpoint(job: &JobRecord) -> Arc<Manifest> {
         operators: plan.operators.iter().map(state).collect(),
         models: Default::default(),
         state_description: String::new(),
+        losses: None,
     })
 }
 

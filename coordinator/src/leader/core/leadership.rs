@@ -100,10 +100,11 @@ pub fn assert_proposals_are_supported(effects: &[LeaderEffect], meta: &ClusterMe
     for effect in effects {
         let LeaderEffect::Propose { command, .. } = effect else { continue };
 
-        // A single coordinator may use the management commands at any feature level.
+        // A single coordinator may use the management commands, and record a job's losses, at any feature level.
         let is_only_coordinator = meta.group.members.is_empty();
         let is_supported = command.feature_level() <= meta.group.feature_level()
             || (is_only_coordinator && command.feature_level() == MANAGEMENT_FEATURE_LEVEL)
+            || (is_only_coordinator && matches!(command, MetaCommand::Totals { .. }))
             || matches!(command, MetaCommand::Group(_));
         assert!(is_supported, "another coordinator could not apply {command:?}");
     }

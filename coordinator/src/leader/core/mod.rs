@@ -191,9 +191,9 @@ impl LeaderCore {
     }
 
     fn view(&self) -> ClusterView<'_> {
-        let LeaderCore { config, leadership, meta, executions, workers, upgrades, caller, .. } = self;
+        let LeaderCore { config, leadership, meta, executions, workers, upgrades, savepoint_copier, caller, .. } = self;
         let sites = SiteDirectory::new(&self.sites, meta, leadership);
-        ClusterView { config, leadership, meta, executions, workers, sites, upgrades, caller }
+        ClusterView { config, leadership, meta, executions, workers, sites, upgrades, savepoint_copier, caller }
     }
 
     fn slot_planner(&self) -> SlotPlanner<'_> {
@@ -201,9 +201,10 @@ impl LeaderCore {
     }
 
     fn request_handler(&mut self, request_id: RequestId, now: u64) -> RequestHandler<'_> {
-        let LeaderCore { config, leadership, meta, executions, workers, upgrades, caller, .. } = self;
+        let LeaderCore { config, leadership, meta, executions, workers, upgrades, savepoint_copier, caller, .. } = self;
         let sites = SiteDirectory::new(&self.sites, meta, leadership);
-        let view = ClusterView { config, leadership, meta, executions, workers, sites, upgrades, caller };
+        let view =
+            ClusterView { config, leadership, meta, executions, workers, sites, upgrades, savepoint_copier, caller };
         RequestHandler::new(request_id, view, &mut self.outbox, &mut self.rng, now)
     }
 

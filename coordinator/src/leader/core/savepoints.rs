@@ -25,6 +25,7 @@ struct CopyRetry {
     first_failure_ms: u64,
     /// None while a copy is in progress.
     retry_at_ms: Option<u64>,
+    last_error: String,
 }
 
 impl SavepointCopier {
@@ -63,7 +64,8 @@ impl SavepointCopier {
             .filter(|job| job.stopping.is_some() || job.state.has_ended());
         let is_retriable = error.code == ErrorCode::Unavailable && now < first_failure_ms + COPY_TIMEOUT_MS;
         if stopped_job.is_some() && is_retriable {
-            self.retries.insert(id, CopyRetry { first_failure_ms, retry_at_ms: Some(now + COPY_RETRY_DELAY_MS) });
+            let retry_at_ms = Some(now + COPY_RETRY_DELAY_MS);
+            self.retries.insert(id, CopyRetry { first_failure_ms, retry_at_ms, last_error: error.message });
             return;
         }
 
@@ -75,6 +77,11 @@ impl SavepointCopier {
             None => error.message,
         };
         outbox.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason });
+    }
+
+    /// Why the last attempt has failed, while the copy is being retried.
+    pub fn last_error(&self, savepoint_id: &str) -> Option<&str> {
+        self.retries.get(savepoint_id).map(|retry| retry.last_error.as_str())
     }
 
     pub fn is_retrying(&self, savepoint_id: &str) -> bool {

@@ -4,6 +4,7 @@ mod checkpoints;
 mod consent;
 mod drain;
 mod idle_jobs;
+mod losses;
 mod parts;
 mod planned_moves;
 mod recovery;

@@ -1,7 +1,7 @@
 //! Tests that random control-stream messages and manifests round-trip.
 
 use super::generate::RandomPlanGenerator;
-use crate::checkpoint::{Manifest, OperatorState, StateFile, StateSummary, SubtaskState};
+use crate::checkpoint::{LossCounts, Manifest, OperatorState, StateFile, StateSummary, SubtaskState};
 use crate::counters::Counter;
 use crate::error::{Error, ErrorCode};
 use crate::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
@@ -68,7 +68,13 @@ fn manifest(g: &mut RandomPlanGenerator) -> Manifest {
         operators: g.list(3, operator),
         models: g.option(RandomPlanGenerator::assignment).unwrap_or_default(),
         state_description: String::new(),
+        losses: g.option(loss_counts),
     }
+}
+
+fn loss_counts(g: &mut RandomPlanGenerator) -> Box<LossCounts> {
+    let counts = [(Counter::BadRows, g.number()), (Counter::LostBytes, g.number())].into_iter().collect();
+    Box::new(LossCounts { counts, first_bad_row: g.text(), first_bad_field: g.text() })
 }
 
 fn subtask_state(g: &mut RandomPlanGenerator) -> SubtaskState {
@@ -86,6 +92,7 @@ fn subtask_state(g: &mut RandomPlanGenerator) -> SubtaskState {
         blob: g.list(6, |g| g.bits() as u8),
         ended: g.flag(),
         watermark: g.flag().then_some(-1),
+        losses: g.option(loss_counts),
         contents: g.option(|g| StateSummary {
             windows: g.number(),
             keys: g.number(),

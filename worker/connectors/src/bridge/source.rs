@@ -277,7 +277,8 @@ impl BridgeSource {
         let mut sites = BTreeMap::new();
         for (site, cursor) in receiver.cursors() {
             let position = SitePosition {
-                cursor: cursor.clone(),
+                // The checkpoint stores the job's losses, so a restored source must not report these rows again.
+                cursor: SiteCursor { lost: 0, ..cursor.clone() },
                 time: times.remove(site).unwrap_or_default(),
                 replay: self.replay_filters.get(site).cloned(),
                 arrived: self.arrived_positions.get(site).cloned(),

@@ -492,7 +492,7 @@ fn log_of_an_ended_job_is_deleted_unless_final_rows_wait() {
 }
 
 #[test]
-fn rows_that_were_gone_are_counted_also_after_the_next_start() {
+fn rows_that_were_gone_are_not_counted_again_after_the_next_start() {
     let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let [old, new] = ["old/1", "new/1"].map(|place| directory.path().join(place));
     let mut sink = below(&at, &old, None).expect("it opens");
@@ -508,8 +508,9 @@ fn rows_that_were_gone_are_counted_also_after_the_next_start() {
     write(&mut sink, 3, 9..12);
     let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[position]);
     above.read(|above| above.rows.len() == 3).expect("the others come");
+    assert_eq!(counted(&above.source)[Counter::LostRows], 4);
     let position = above.checkpoint();
     drop(above);
     let above = Above::open(&at, BridgeGapPolicy::Continue, &[position]);
-    assert_eq!(counted(&above.source)[Counter::LostRows], 4);
+    assert_eq!(counted(&above.source)[Counter::LostRows], 0, "the checkpoint's manifest has them");
 }

@@ -85,6 +85,7 @@ fn manifest(path: &str) -> Manifest {
         operators: vec![operator],
         models: Default::default(),
         state_description: String::new(),
+        losses: None,
     }
 }
 
@@ -149,7 +150,14 @@ fn create_snapshot_with_deleted_file(scratch: &Path) -> SubtaskSnapshot {
     staged.files.push(StagedFile { name: "1.sst".into(), content: StagedContent::File(scratch.join("deleted")) });
 
     let subtask = SubtaskId { operator: OperatorId(2), index: 0 };
-    SubtaskSnapshot { subtask, blob: Vec::new(), staged_files: Some(staged), state_summary: None, watermark: None }
+    SubtaskSnapshot {
+        subtask,
+        blob: Vec::new(),
+        staged_files: Some(staged),
+        state_summary: None,
+        watermark: None,
+        losses: Box::default(),
+    }
 }
 
 /// The test replaces the agent's loop, so that the agent has not learned of the exit when the upload fails.

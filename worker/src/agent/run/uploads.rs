@@ -38,14 +38,17 @@ impl DeploymentAgent {
     ) -> Option<DeploymentReport> {
         let copies = self.local_state_copies();
         let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
-        let SubtaskSnapshot { subtask, blob, staged_files: staged, state_summary: contents, watermark } = snapshot;
+        let SubtaskSnapshot { subtask, blob, staged_files: staged, state_summary: contents, watermark, losses } =
+            snapshot;
+        let losses = Some(losses);
         let pack = match self.packed_operators.iter_mut().find(|operator| operator.id == subtask.operator) {
             Some(operator) if CLUSTER => operator.join_pack(epoch, &job.checkpoint_store, uploads),
             _ => None,
         };
 
         let Some(staged) = staged else {
-            let state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
+            let state =
+                SubtaskState { index: subtask.index, blob, contents, watermark, losses, ..SubtaskState::default() };
             return Some(DeploymentReport::Acked { epoch, subtask, state });
         };
 
@@ -86,7 +89,7 @@ impl DeploymentAgent {
                     DeploymentReport::Acked {
                         epoch,
                         subtask,
-                        state: SubtaskState { blob, contents, watermark, ..state },
+                        state: SubtaskState { blob, contents, watermark, losses, ..state },
                     }
                 }
                 // An exiting task deletes its snapshots. A decline could overtake the report of the real failure.

@@ -71,6 +71,7 @@ impl TaskNode {
             staged_files: staged,
             state_summary: self.summarize_state(),
             watermark,
+            losses: self.outputs.metrics.snapshot_losses(),
         })
     }
 

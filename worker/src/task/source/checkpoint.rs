@@ -7,7 +7,7 @@ use super::SourceTask;
 use crate::connector::Source;
 use crate::error::Result;
 use crate::frame::CheckpointBarrier;
-use crate::metrics::end_checkpoint_phase;
+use crate::metrics::{OperatorMetrics, end_checkpoint_phase};
 use crate::task::after_end::{FinishedTaskEvent, step_finished_task, tick_after_input_end};
 use crate::task::control::{CheckpointRequest, apply_control_message, send_to_agent};
 use crate::task::driver::TaskInput;
@@ -50,9 +50,10 @@ impl SourceTask {
         self.state.checkpoints.snapshotted = epoch;
         end_checkpoint_phase(epoch.0, Counter::StartDelay);
 
-        let mut source_snapshot =
-            snapshot_source(self.subtask, self.source.as_mut(), &self.event_time, epoch, self.state.is_exhausted)
-                .map_err(|e| self.exit_for_error(e))?;
+        let SourceTask { subtask, source, event_time, outputs, state, .. } = self;
+        let snapshot =
+            snapshot_source(*subtask, source.as_mut(), event_time, &outputs.metrics, epoch, state.is_exhausted);
+        let mut source_snapshot = snapshot.map_err(|e| self.exit_for_error(e))?;
         // Only edge sites have large positions. As a file, an unchanged position is not uploaded again.
         if Feature::Site.is_built() && self.source.has_large_position() {
             move_position_to_file(&mut source_snapshot, epoch, &mut self.state.position_file);
@@ -84,7 +85,8 @@ impl SourceTask {
             }
             FinishedTaskEvent::Snapshot(barrier) => {
                 let epoch = barrier.epoch;
-                let source_snapshot = snapshot_source(subtask, source.as_mut(), event_time, epoch, state.is_exhausted);
+                let source_snapshot =
+                    snapshot_source(subtask, source.as_mut(), event_time, &outputs.metrics, epoch, state.is_exhausted);
                 let mut snapshots = vec![source_snapshot.map_err(|e| error_to_task_exit(subtask, name, e))?];
                 outputs
                     .visit_child_nodes(&mut |node| node.snapshot_after_input_end(barrier, now_ms, &mut snapshots))?;
@@ -98,6 +100,7 @@ fn snapshot_source(
     subtask: SubtaskId,
     source: &mut dyn Source,
     event_time: &SourceEventTime,
+    metrics: &OperatorMetrics,
     epoch: Epoch,
     is_exhausted: bool,
 ) -> Result<SubtaskSnapshot> {
@@ -111,7 +114,10 @@ fn snapshot_source(
     let blob = event_time.encode_position_with_parked_rows(source.snapshot(epoch)?)?;
     // A source that has read all of its input reports an empty summary; any other reports none.
     let summary = if is_exhausted { Some(StateSummary::default()) } else { None };
-    Ok(SubtaskSnapshot { subtask, blob, staged_files: None, state_summary: summary, watermark })
+
+    source.update_metrics(metrics);
+    let losses = metrics.snapshot_losses();
+    Ok(SubtaskSnapshot { subtask, blob, staged_files: None, state_summary: summary, watermark, losses })
 }
 
 /// Handles a control message for all operators fused to a source.

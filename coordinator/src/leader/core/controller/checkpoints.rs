@@ -55,9 +55,10 @@ impl JobController<'_> {
     fn execute_checkpoint_action(&mut self, action: Action) {
         match action {
             Action::Trigger { epoch, cause } => self.trigger_checkpoint(epoch, cause),
-            Action::PutManifest(parts) => {
+            Action::PutManifest(mut parts) => {
                 self.trace_checkpoint_step(parts.epoch, TraceStep::Tasks);
-                self.execution.checkpoints.write_manifest(parts, &self.execution.plan, &mut self.context);
+                let losses = self.collect_checkpoint_losses(&mut parts);
+                self.execution.checkpoints.write_manifest(parts, losses, &self.execution.plan, &mut self.context);
             }
             Action::Complete(epoch) => self.broadcast_to_workers(&AgentCommand::Complete { epoch }),
             Action::Abort { epoch, reason } => {
@@ -146,6 +147,7 @@ impl JobController<'_> {
         }
 
         self.trace_checkpoint_step(epoch, TraceStep::Record);
+        self.update_losses();
         true
     }
 

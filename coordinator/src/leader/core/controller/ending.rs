@@ -27,6 +27,7 @@ impl JobController<'_> {
     /// Proposes the job's final state, unless one was proposed already.
     pub fn end_job(&mut self, final_state: JobState, reason: String) {
         if !self.execution.is_over() {
+            self.remember_losses_elsewhere();
             self.execution.end = JobEndPhase::Decided;
             self.context.propose_job_state(final_state, reason);
         }
@@ -34,6 +35,7 @@ impl JobController<'_> {
 
     pub(super) fn fail_job(&mut self, failure: JobFailure) {
         if !self.execution.is_over() {
+            self.remember_losses_elsewhere();
             self.execution.end = JobEndPhase::Decided;
             let JobContext { job, now, .. } = self.context;
             self.context.propose(MetaCommand::for_job_failure(&job.id, now, JobState::Failed, failure));

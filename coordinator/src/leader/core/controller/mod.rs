@@ -8,6 +8,7 @@ mod checkpoints;
 mod deploy_request;
 mod deployment;
 mod ending;
+mod losses;
 mod models;
 mod monitoring;
 mod recovery;

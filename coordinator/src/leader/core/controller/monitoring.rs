@@ -8,7 +8,7 @@ use crate::leader::core::job::stall_detection::StallEvidence;
 use crate::leader::core::job::{JobContext, JobExecution};
 use crate::leader::core::outbox::event_kind;
 use crate::leader::core::workers::WorkerDeployment;
-use crate::meta::{MetaCommand, RunTotals};
+use crate::meta::MetaCommand;
 use ef_proto::connector::SinkConnector;
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::plan::{OperatorKind, PlanOperator};
@@ -28,6 +28,7 @@ impl JobController<'_> {
         metrics.update_rates(plan, self.context.now);
         notices.report_lost_rows(plan, metrics, &mut self.context);
         notices.report_absent_sites(plan, metrics, &mut self.context);
+        self.remember_losses_elsewhere();
         self.check_for_stall();
         self.redeploy_if_clock_was_set_back();
         true
@@ -70,17 +71,6 @@ impl JobController<'_> {
             regions,
             reason,
         });
-    }
-
-    /// Writes the counts that the next leader needs to the decision log, when they have changed.
-    pub fn persist_restart_and_loss_totals(&mut self) {
-        if self.execution.is_over() {
-            return;
-        }
-
-        let JobExecution { restarts, metrics, notices, .. } = self.execution;
-        let totals = RunTotals { restarts: restarts.progress(), lost: metrics.losses_before_restarts() };
-        notices.propose_totals_if_changed(totals, &mut self.context);
     }
 
     /// Workers sample rows for the web UI only for a limited time after a request. This renews that request well before

@@ -157,9 +157,7 @@ impl LeaderCore {
 
         let supports_failover = self.supports_feature_level(FAILOVER_FEATURE_LEVEL);
         let Some(mut controller) = self.job_controller(job_id, now) else { return };
-        if supports_failover {
-            controller.persist_restart_and_loss_totals();
-        }
+        controller.persist_restart_and_loss_totals(supports_failover);
         if job_id.is_preview() {
             controller.end_preview_if_done();
         }

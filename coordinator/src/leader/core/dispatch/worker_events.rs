@@ -114,10 +114,20 @@ impl LeaderCore {
     fn record_heartbeat(&mut self, worker: &WorkerId, mut load: WorkerLoad, now: u64) {
         let job_count = self.executions.len();
         let mut new_source_rows = 0;
+        let mut jobs_with_losses = Vec::new();
         for subtask_load in &mut std::mem::take(&mut load.subtasks) {
             if let Some(execution) = self.executions.get_mut(&subtask_load.deployment.job) {
                 new_source_rows += count_new_source_rows(subtask_load, execution);
-                execution.record_subtask_load(subtask_load, job_count, now);
+                let has_new_losses = execution.record_subtask_load(subtask_load, job_count, now);
+                if has_new_losses && !jobs_with_losses.contains(&subtask_load.deployment.job) {
+                    jobs_with_losses.push(subtask_load.deployment.job.clone());
+                }
+            }
+        }
+
+        for job_id in &jobs_with_losses {
+            if let Some(mut controller) = self.job_controller(job_id, now) {
+                controller.update_losses();
             }
         }
 

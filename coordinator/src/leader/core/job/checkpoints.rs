@@ -17,8 +17,8 @@ use super::restore_point::RestorePoint;
 use crate::checkpoint_machine::{Action, CheckpointCause, CheckpointMachine, Event, ManifestParts};
 use crate::leader::core::config::LeaderConfig;
 use crate::leader::core::effects::LeaderEffect;
-use crate::meta::{CheckpointRecord, JobRecord, MetaCommand};
-use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
+use crate::meta::{CheckpointLosses, CheckpointRecord, JobRecord, MetaCommand};
+use ef_proto::checkpoint::{LossCounts, Manifest, OperatorState, StateFile};
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{Epoch, OperatorId};
 use ef_proto::job_config::CheckpointConfig;
@@ -69,6 +69,8 @@ pub struct PendingCheckpoint {
     pub savepoints: Vec<String>,
     /// The ML model versions that apply to the rows after this checkpoint's barrier. Set when the barrier is sent.
     models: ModelAssignment,
+    /// What the job has lost up to the barrier. Set when all tasks have acknowledged.
+    losses: Option<Box<CheckpointLosses>>,
 }
 
 /// How far an in-flight checkpoint has progressed.
@@ -191,6 +193,7 @@ impl JobCheckpoints {
             phase: CheckpointPhase::ReservingEpoch,
             savepoints: std::mem::take(&mut self.queued_savepoints),
             models: ModelAssignment::default(),
+            losses: None,
         };
         self.history.upsert_entry(checkpoint.to_history_entry(None, context.now));
         self.in_flight = Some(checkpoint);
@@ -220,14 +223,22 @@ impl JobCheckpoints {
     }
 
     /// Builds a checkpoint's manifest and writes it to the store, once all tasks have acknowledged.
-    pub fn write_manifest(&mut self, parts: ManifestParts, plan: &Plan, context: &mut JobContext<'_>) {
+    pub fn write_manifest(
+        &mut self,
+        parts: ManifestParts,
+        losses: Option<Box<CheckpointLosses>>,
+        plan: &Plan,
+        context: &mut JobContext<'_>,
+    ) {
         let models = self.in_flight.as_ref().map(|checkpoint| checkpoint.models.clone()).unwrap_or_default();
-        let manifest = Arc::new(build_manifest(parts, models, context.job, plan));
+        let total_losses = losses.as_ref().map(|losses| Box::new(losses.total.clone()));
+        let manifest = Arc::new(build_manifest(parts, models, total_losses, context.job, plan));
 
         if let Some(checkpoint) = &mut self.in_flight
             && checkpoint.epoch == manifest.epoch
         {
             checkpoint.phase = CheckpointPhase::Storing(manifest.clone());
+            checkpoint.losses = losses;
         }
         self.restore_point.set_last_unrecorded_epoch(manifest.epoch);
         context.outbox.push(LeaderEffect::WriteManifest { job: context.job_id(), manifest });
@@ -250,6 +261,7 @@ impl JobCheckpoints {
             bytes: manifest.files().map(|file| file.bytes).sum(),
             new_bytes: manifest.files().filter(|file| !previous_files.contains(file)).map(|file| file.bytes).sum(),
             generation: manifest.models.generation,
+            losses: checkpoint.losses.take(),
         };
 
         checkpoint.phase = CheckpointPhase::Recording(manifest.clone());
@@ -445,7 +457,13 @@ fn create_paused_machine(
     .paused()
 }
 
-fn build_manifest(parts: ManifestParts, models: ModelAssignment, job: &JobRecord, plan: &Plan) -> Manifest {
+fn build_manifest(
+    parts: ManifestParts,
+    models: ModelAssignment,
+    losses: Option<Box<LossCounts>>,
+    job: &JobRecord,
+    plan: &Plan,
+) -> Manifest {
     let mut operators: BTreeMap<OperatorId, OperatorState> = BTreeMap::new();
     for (subtask, subtask_state) in parts.states {
         let Some(operator) = plan.operator(subtask.operator) else { continue };
@@ -468,5 +486,6 @@ fn build_manifest(parts: ManifestParts, models: ModelAssignment, job: &JobRecord
         operators: operators.into_values().collect(),
         models,
         state_description: plan.state_description.clone(),
+        losses,
     }
 }

@@ -2,11 +2,11 @@
 //! A standalone binary for a device has no web UI and collects none of them.
 
 use crate::insight::current_table::ReportedPart;
-use crate::insight::job::is_diagnosed as is_loss_counter;
+use crate::insight::losses::is_diagnosed as is_loss_counter;
 use crate::insight::rows::{SampledRows, compute_table_bytes_max};
 use crate::insight::subtask_rates::{RateTracker, RecentRates};
 use crate::insight::traces::{JobTraces, TraceStep};
-use ef_proto::counters::Counter;
+use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::OperatorId;
 use ef_proto::rpc::{RowSample, SubtaskLoad};
@@ -40,11 +40,8 @@ impl JobDiagnostics {
             self.traces.record_change_step(TraceStep::FirstRow, now);
         }
 
-        // Note which counters of lost rows have grown since the previous heartbeat.
-        for (counter, total) in load.counts.iter().filter(|(counter, _)| is_loss_counter(*counter)) {
-            if previous.is_none_or(|previous| previous.counts[counter] < total) {
-                self.record_loss_time(counter, now);
-            }
+        if let Some(previous) = previous {
+            self.record_loss_growth(&previous.counts, &load.counts, now);
         }
 
         // Leave an empty sample behind, which shows that the subtask is able to sample.
@@ -68,15 +65,21 @@ impl JobDiagnostics {
         table.store_row_sample(sample, job_count, load.deployment.job.is_preview());
     }
 
+    /// Notes which counters of lost rows have grown.
+    pub fn record_loss_growth(&mut self, previous: &CounterValues, current: &CounterValues, now: u64) {
+        for (counter, total) in current.iter().filter(|(counter, _)| is_loss_counter(*counter)) {
+            if previous[counter] < total {
+                self.record_loss_time(counter, now);
+            }
+        }
+    }
+
     pub fn record_loss_time(&mut self, counter: Counter, now: u64) {
         self.last_loss_ms.insert(counter, now);
     }
 
-    pub fn iter_recently_grown_loss_counters(&self, now: u64) -> impl Iterator<Item = Counter> {
-        self.last_loss_ms
-            .iter()
-            .filter(move |(_, grown_ms)| now < *grown_ms + RECENT_LOSS_MS)
-            .map(|(counter, _)| *counter)
+    pub fn has_grown_recently(&self, counter: Counter, now: u64) -> bool {
+        self.last_loss_ms.get(&counter).is_some_and(|grown_ms| now < *grown_ms + RECENT_LOSS_MS)
     }
 
     pub fn rates_reported_since(&self, since_ms: u64) -> RecentRates<'_> {

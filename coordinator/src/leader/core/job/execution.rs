@@ -18,7 +18,7 @@ use super::stall_detection::StallDetector;
 use super::sweep_schedule::SweepSchedule;
 use crate::leader::core::config::LeaderConfig;
 use crate::leader::core::leadership::is_feature_level_supported;
-use crate::meta::{ClusterMetadata, JobRecord, RunTotals};
+use crate::meta::{ClusterMetadata, JobRecord, ReportedLosses};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::job_config::{JobConfig, RestartTracker, SchedulingOptions};
@@ -59,6 +59,7 @@ pub struct JobExecution {
 
     // Monitoring.
     pub metrics: ExecutionMetrics,
+    pub losses: Box<ReportedLosses>,
     pub diagnostics: JobDiagnostics,
     pub stalls: StallDetector,
     pub notices: NoticeReporter,
@@ -114,10 +115,11 @@ impl JobExecution {
         // Workers connect to a new leader within seconds. Those that do not are given the heartbeat timeout.
         let supports_failover = is_feature_level_supported(meta, FAILOVER_FEATURE_LEVEL);
         let connect_by_ms = now + config.heartbeat_timeout_ms + if supports_failover { FAILOVER_MS } else { 0 };
-        let totals = match job.totals.as_deref() {
-            Some(totals) if supports_failover => totals.clone(),
-            _ => RunTotals::default(),
-        };
+        let totals = job.totals.as_deref().cloned().unwrap_or_default();
+        let mut losses = totals.reported.clone().unwrap_or_default();
+        if let Some(checkpointed) = job.checkpointed_losses() {
+            losses.highest.raise_to(&checkpointed.total);
+        }
 
         let last_completed = job.latest_checkpoint().map_or(Epoch(0), |checkpoint| checkpoint.epoch);
         let last_used_epoch = match &previous {
@@ -129,7 +131,7 @@ impl JobExecution {
         let checkpoints = JobCheckpoints::new(job, &plan, &options, config, last_used_epoch);
 
         let mut restarts = RestartTracker::new(options.restart);
-        if previous.is_none() {
+        if previous.is_none() && supports_failover {
             restarts = restarts.resumed(totals.restarts);
         }
 
@@ -147,7 +149,8 @@ impl JobExecution {
             sharing: SharingState::default(),
             blocklist: WorkerBlocklist::default(),
             autoscaler: JobAutoscaler::default(),
-            metrics: ExecutionMetrics::new(totals.lost),
+            metrics: ExecutionMetrics::default(),
+            losses,
             diagnostics: JobDiagnostics::default(),
             stalls: StallDetector::new(job, now),
             notices: NoticeReporter::new(totals),
@@ -172,7 +175,7 @@ impl JobExecution {
         self.prefetch.inherit_placement(previous.prefetch);
         self.stalls.inherit_current_stall(previous.stalls);
         self.diagnostics.inherit_traces(previous.diagnostics);
-        self.metrics = ExecutionMetrics::new(previous.metrics.count_lost_rows());
+        self.losses = previous.losses;
         self.sweep = previous.sweep;
     }
 
@@ -231,13 +234,19 @@ impl JobExecution {
         self.is_over() && self.regions.contains_region(region) && is_latest
     }
 
-    /// Records a subtask's part of a heartbeat, and takes the sampled rows out of it.
-    pub fn record_subtask_load(&mut self, load: &mut SubtaskLoad, job_count: usize, now: u64) {
+    /// Records a subtask's part of a heartbeat, and takes the sampled rows out of it. Returns whether the subtask has
+    /// counted new losses.
+    pub fn record_subtask_load(&mut self, load: &mut SubtaskLoad, job_count: usize, now: u64) -> bool {
         if !self.is_from_current_attempt(load) {
-            return;
+            return false;
         }
 
         let previous = self.metrics.subtask_load(&load.subtask);
+        let known = previous.filter(|previous| previous.deployment == load.deployment);
+        let has_new_losses = load
+            .counts
+            .iter()
+            .any(|(counter, count)| counter.is_told() && known.is_none_or(|known| known.counts[counter] != count));
         if CLUSTER {
             self.diagnostics.record_load(previous, load, job_count, now);
         }
@@ -247,5 +256,6 @@ impl JobExecution {
 
         self.checkpoints.record_subtask_activity(self.metrics.subtask_load(&load.subtask), load);
         self.metrics.record_load(load, &self.plan);
+        has_new_losses
     }
 }

@@ -6,7 +6,7 @@
 use super::plans::has_operators_at_sites;
 use crate::leader::core::config::LeaderConfig;
 use crate::meta::JobRecord;
-use ef_proto::counters::Counter;
+use ef_proto::counters::{Counter, CounterKind};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::rpc::SubtaskLoad;
@@ -60,7 +60,8 @@ impl IdleCheckpoints {
 
     pub fn record_load(&mut self, previous: Option<&SubtaskLoad>, load: &SubtaskLoad) {
         self.awaits_metrics = false;
-        self.has_new_activity |= previous.is_none_or(|previous| has_activity_between(previous, load));
+        self.has_new_activity |=
+            previous.is_none_or(|previous| has_activity_between(previous, load) || has_losses_between(previous, load));
     }
 
     /// After a failure, periodic checkpoints resume until they succeed again.
@@ -141,6 +142,11 @@ fn has_activity_between(previous: &SubtaskLoad, current: &SubtaskLoad) -> bool {
         // A site's copy of a broadcast table has started or stopped receiving changes.
         || previous.copy.map(|copy| copy.current_until_ms.is_some())
             != current.copy.map(|copy| copy.current_until_ms.is_some())
+}
+
+/// A checkpoint stores the counts of lost rows, which can grow while no row arrives.
+fn has_losses_between(previous: &SubtaskLoad, load: &SubtaskLoad) -> bool {
+    Counter::of(CounterKind::Loss).any(|counter| previous.counts[counter] != load.counts[counter])
 }
 
 #[cfg(test)]

@@ -1,13 +1,15 @@
 //! The latest metrics of a job's subtasks, and their sums by operator and for the job.
 //!
-//! A subtask's counters reset whenever it is deployed. Its counts of lost rows must not, so they are carried over.
+//! A subtask's counters reset whenever it is deployed. [`crate::losses::ledger`] adds up its counts of lost rows.
 //!
 //! A subtask's load is the set of metrics in its worker's heartbeat. "Lost rows" stands for all counters whose growth
 //! is reported to users, such as late, duplicate or rejected rows.
 
 use super::plans::{is_sink, is_source, list_all_subtasks};
 use crate::autoscale::SourceBacklog;
+use crate::losses::ledger::CurrentLosses;
 use crate::stall::waits_for_time;
+use ef_proto::checkpoint::LossCounts;
 use ef_proto::compact::CompactCollect;
 use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
@@ -24,7 +26,6 @@ const SLOWEST_TASKS_MAX: usize = 16;
 #[derive(Default)]
 pub struct ExecutionMetrics {
     loads: BTreeMap<SubtaskId, SubtaskLoad>,
-    losses_before_restarts: CounterValues,
     /// How each task's thread spent its time between its last two heartbeats.
     task_times: BTreeMap<SubtaskId, TaskTime>,
     /// The slowest task of each recent checkpoint, oldest first.
@@ -45,10 +46,6 @@ pub struct JobRowCounts {
 }
 
 impl ExecutionMetrics {
-    pub fn new(losses_before_restarts: CounterValues) -> ExecutionMetrics {
-        ExecutionMetrics { losses_before_restarts, ..ExecutionMetrics::default() }
-    }
-
     /// Stores the latest metrics of a subtask. Those of a whole task are reported by its first operator.
     pub fn record_load(&mut self, load: &SubtaskLoad, plan: &Plan) {
         let previous_counts = self.loads.get(&load.subtask).map(|previous| previous.counts).unwrap_or_default();
@@ -65,12 +62,10 @@ impl ExecutionMetrics {
         self.has_new_loads = true;
     }
 
-    /// Forgets the metrics of a subtask that is restarting, except for its counts of lost rows.
+    /// Forgets the metrics of a subtask that is restarting.
     pub fn reset_subtask(&mut self, subtask: &SubtaskId) {
-        if let Some(load) = self.loads.remove(subtask) {
-            self.losses_before_restarts.add(&select_loss_counts(&load));
-            self.task_times.remove(subtask);
-        }
+        self.loads.remove(subtask);
+        self.task_times.remove(subtask);
     }
 
     pub fn next_rate_update_ms(&self) -> u64 {
@@ -139,17 +134,20 @@ impl ExecutionMetrics {
         list_all_subtasks(plan).iter().all(|subtask| self.loads.contains_key(subtask))
     }
 
-    pub fn losses_before_restarts(&self) -> CounterValues {
-        self.losses_before_restarts
+    /// What the subtasks have lost since they were deployed.
+    pub fn list_current_losses(&self, plan: &Plan) -> CurrentLosses {
+        let mut current = CurrentLosses::default();
+        for load in self.iter_loads().filter(|load| has_losses(&load.counts)) {
+            if let Some(operator) = plan.operator(load.subtask.operator) {
+                let losses = LossCounts::of_subtask(&load.counts, load.first_bad.as_deref());
+                current.add_subtask(load.deployment.region, load.deployment.incarnation, &operator.kind, &losses);
+            }
+        }
+        current
     }
 
-    /// The counts of rows that the job has lost in this cluster, excluding edge sites.
-    pub fn count_lost_rows(&self) -> CounterValues {
-        let mut total = self.losses_before_restarts;
-        for load in self.iter_loads() {
-            total.add(&select_loss_counts(load));
-        }
-        total
+    pub fn add_rows_dropped_from_buffers(&self, counts: &mut CounterValues) {
+        counts[Counter::DroppedRows] += self.total_sink_backlog().map_or(0, |backlog| backlog.dropped_rows);
     }
 
     /// The time breakdown of the busiest task, optionally among the tasks that begin with the given operator.
@@ -213,8 +211,8 @@ pub fn sum_counters<'a>(loads: impl Iterator<Item = &'a SubtaskLoad>) -> Counter
     total.only(|counter| counter.kind() != CounterKind::Checkpoint)
 }
 
-fn select_loss_counts(load: &SubtaskLoad) -> CounterValues {
-    load.counts.only(Counter::is_told)
+fn has_losses(counts: &CounterValues) -> bool {
+    counts.iter().any(|(counter, _)| counter.is_told())
 }
 
 fn merge_backlogs(left: SinkBacklog, right: SinkBacklog) -> SinkBacklog {

@@ -63,12 +63,15 @@ impl NoticeReporter {
         self.wait_reason.clear();
     }
 
+    /// The totals that were proposed last.
+    pub fn totals(&self) -> &RunTotals {
+        &self.totals
+    }
+
     /// Records the job's restart attempts and lost rows, for the next leader.
-    pub fn propose_totals_if_changed(&mut self, totals: RunTotals, context: &mut JobContext<'_>) {
-        if self.totals != totals {
-            self.totals = totals.clone();
-            context.propose(MetaCommand::Totals { job: context.job_id(), totals: Box::new(totals) });
-        }
+    pub fn propose_totals(&mut self, totals: RunTotals, context: &mut JobContext<'_>) {
+        self.totals = totals.clone();
+        context.propose(MetaCommand::Totals { job: context.job_id(), totals: Box::new(totals) });
     }
 
     /// Records one job event for each kind of lost rows.

@@ -1,16 +1,19 @@
 //! Counts the rows that the parts of a job at sites drop without a result.
 //!
-//! A site's counters reset with the site's leader, so the parent accumulates them and stores the totals with the site
-//! in the decision log. The totals therefore survive restarts of the site and of this coordinator, and leader changes.
+//! The parent accumulates each site's counts, and stores the totals with the site in the decision log. The totals
+//! therefore survive the loss of a site's disk, restarts of this coordinator, and leader changes.
 //!
-//! In a [`SiteJob`], `counted` has the volatile counters, which reset, `kept` the durable ones, which survive restarts,
+//! In a [`SiteJob`], `counted` has the counts of the site's own tasks, `kept` those of its send buffers and child sites,
 //! and `losses` the totals that this module computes.
 //!
 //! A site is a child coordinator, such as a gateway, that runs a part of this coordinator's jobs.
 
-use crate::insight::job::is_diagnosed;
+use super::SiteDirectory;
+use crate::insight::losses::is_diagnosed;
 use crate::leader::core::outbox::{Outbox, event_kind};
+use crate::leader::core::workers::truncate_error_message;
 use crate::meta::{ClusterMetadata, JobRecord};
+use ef_proto::checkpoint::LossCounts;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{Losses, SiteJob};
@@ -33,7 +36,7 @@ pub struct GrownLossCounter {
 pub(super) fn accumulate_loss_totals(previous: &[SiteJob], current: &mut [SiteJob]) {
     for job in current {
         let old = find_report_on_same_job(previous, job).cloned().unwrap_or_default();
-        let Some(counted) = &job.counted else {
+        let Some(counted) = &mut job.counted else {
             // The report has no counts, because the site runs an older version or the job is restarting.
             job.losses = old.losses;
             job.counted = old.counted;
@@ -41,18 +44,51 @@ pub(super) fn accumulate_loss_totals(previous: &[SiteJob], current: &mut [SiteJo
             continue;
         };
 
-        let volatile_growth = loss_counts_or_zero(&old.counted).with(&counted.counts(), growth_of_volatile_counter);
+        let old_counts = loss_counts_or_zero(&old.counted);
+        let own_growth = if counted.counted_since_ms != counted_since_ms(&old) {
+            counted.counts()
+        } else if counted.counted_since_ms == 0 {
+            old_counts.with(&counted.counts(), growth_of_volatile_counter)
+        } else {
+            // A site that has restarted counts the rows after its checkpoint again.
+            *counted = counted.with_counts(&old_counts.with(&counted.counts(), u64::max));
+            counted.counts().with(&old_counts, u64::saturating_sub)
+        };
         let durable_growth =
             loss_counts_or_zero(&old.kept).with(&loss_counts_or_zero(&job.kept), growth_of_durable_counter);
 
         let mut totals = loss_counts_or_zero(&old.losses);
-        totals.add(&volatile_growth);
+        totals.add(&own_growth);
         totals.add(&durable_growth);
-        job.losses = Some(counted.with_counts(&totals));
+        job.losses = Some(Losses { counted_since_ms: 0, ..counted.with_counts(&totals) });
     }
 }
 
-/// A decrease means that the counter has reset, so its whole value is new.
+fn counted_since_ms(report: &SiteJob) -> u64 {
+    report.counted.as_ref().map_or(0, |counted| counted.counted_since_ms)
+}
+
+impl SiteDirectory<'_> {
+    /// What a job has lost at its current and its deleted sites. A job that has ended has no current ones.
+    pub fn sum_losses_at_sites(&self, job: &JobRecord) -> LossCounts {
+        let mut sum = LossCounts { counts: loss_counts_or_zero(&job.deleted_losses), ..LossCounts::default() };
+        for part in self.list_sites_of_job(job) {
+            let Some(losses) = part.report.and_then(|report| report.losses.as_ref()) else { continue };
+            sum.counts.add(&losses.counts());
+
+            for (first, at_site) in
+                [(&mut sum.first_bad_row, &losses.first_bad_row), (&mut sum.first_bad_field, &losses.first_bad_field)]
+            {
+                if first.is_empty() && !at_site.is_empty() {
+                    *first = format!("{SITE_PREFIX}{}`: {}", part.site, truncate_error_message(at_site));
+                }
+            }
+        }
+        sum
+    }
+}
+
+/// The counters of a site of an older version reset when it restarts. After a decrease, the whole value is new.
 fn growth_of_volatile_counter(old: u64, new: u64) -> u64 {
     if has_decreased(old, new) { new } else { new - old }
 }
@@ -78,6 +114,8 @@ pub(super) fn must_persist_loss_totals(persisted: &[SiteJob], current: &[SiteJob
         let old = find_report_on_same_job(persisted, job).cloned().unwrap_or_default();
         has_any_counter_changed(&old.losses, &job.losses, has_passed_power_of_two)
             || loss_messages(&old) != loss_messages(job)
+            || (counted_since_ms(&old) != counted_since_ms(job)
+                && loss_counts_or_zero(&job.losses).iter().next().is_some())
             || has_any_counter_changed(&old.counted, &job.counted, has_decreased)
             || has_any_counter_changed(&old.kept, &job.kept, has_decreased)
     })
@@ -161,7 +199,7 @@ fn find_report_on_same_job<'a>(reports: &'a [SiteJob], other: &SiteJob) -> Optio
     reports.iter().find(|report| report.job == other.job)
 }
 
-pub fn loss_counts_or_zero(losses: &Option<Losses>) -> CounterValues {
+fn loss_counts_or_zero(losses: &Option<Losses>) -> CounterValues {
     losses.as_ref().map(Losses::counts).unwrap_or_default()
 }
 
@@ -203,6 +241,21 @@ mod tests {
             assert_eq!(now[0].losses.as_ref().map(|losses| losses.dropped_rows), Some(sum));
             older = now;
         }
+    }
+
+    #[test]
+    fn replay_at_a_site_is_not_counted_twice() {
+        let mut known: Vec<SiteJob> = Vec::new();
+        let mut sums = Vec::new();
+        // The site is upgraded, restarts from a checkpoint with 70 late rows, and finally gets a new disk.
+        for (counted_since_ms, late_rows) in [(0, 5), (1, 81), (1, 70), (1, 81), (1, 83), (2, 90)] {
+            let counted = Some(Losses { late_rows, counted_since_ms, ..Losses::default() });
+            let mut now = vec![SiteJob { job: "a".into(), counted, ..SiteJob::default() }];
+            accumulate_loss_totals(&known, &mut now);
+            sums.push(loss_counts_or_zero(&now[0].losses)[Counter::LateRows]);
+            known = now;
+        }
+        assert_eq!(sums, [5, 86, 86, 86, 88, 178]);
     }
 
     #[test]

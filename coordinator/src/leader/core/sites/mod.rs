@@ -16,7 +16,6 @@ mod validation;
 pub use directory::SiteDirectory;
 pub use job_end::{SiteSelection, format_site_names};
 pub use job_lists::{find_sql_for_site, replan_pending_jobs_for_new_sites};
-pub use losses::loss_counts_or_zero;
 pub use states::SiteLinkState;
 pub use validation::validate_site_hello;
 

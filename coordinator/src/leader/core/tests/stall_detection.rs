@@ -5,14 +5,13 @@ use super::super::job::plans::list_all_subtasks;
 use super::script::{COPIES, COUNTS, SQL, ScriptedCluster, plan};
 use super::sites::{EVERY_SECOND, PARENT_MIRROR, ScriptedSite, answer, divided, sites, submit, text};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use crate::meta::JobState;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{SubtaskId, WorkerId};
 use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{self, SubtaskLoad, SubtaskStall, SubtaskStallKind, WorkerLoad, WorkerMessage};
 use ef_proto::wire::generated::control::*;
 
-fn job(cluster: &mut ScriptedCluster) -> Job {
+pub fn job(cluster: &mut ScriptedCluster) -> Job {
     match answer(cluster, LeaderRequest::ListJobs) {
         Ok(LeaderResponse::Jobs(mut jobs)) => jobs.jobs.remove(0),
         other => panic!("{other:?}"),
@@ -30,7 +29,7 @@ fn events(cluster: &ScriptedCluster, id: &str, kind: &str) -> Vec<String> {
 }
 
 /// Makes all subtasks report their counters. `change` gets the table name for a source, and "" for other operators.
-fn all_report(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskLoad)) {
+pub fn all_report(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskLoad)) {
     let run = cluster.core.executions.values().next().expect("one job");
     let load = |subtask: SubtaskId| {
         let region = run.tasks.of(subtask.operator).expect("in a task").region;
@@ -49,7 +48,7 @@ fn all_report(cluster: &mut ScriptedCluster, change: impl Fn(&str, &mut SubtaskL
 }
 
 /// Makes the source of table `a` report the metrics that `change` sets.
-fn reads(cluster: &mut ScriptedCluster, change: impl Fn(&mut SubtaskLoad)) {
+pub fn reads(cluster: &mut ScriptedCluster, change: impl Fn(&mut SubtaskLoad)) {
     all_report(cluster, |table, load| {
         if table == "a" {
             change(load);
@@ -197,7 +196,7 @@ fn job_that_cannot_start_on_a_full_disk_reports_it() {
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));
 }
 
-fn reports_event(cluster: &mut ScriptedCluster, site: &ScriptedSite, job: &str, part: SiteJob) {
+pub fn reports_event(cluster: &mut ScriptedCluster, site: &ScriptedSite, job: &str, part: SiteJob) {
     let said = SiteJob { job: job.into(), revision: 1, state: "RUNNING".into(), ..part };
     site.reports_event(cluster, SiteState { jobs: vec![said], ..SiteState::default() }).expect("heard");
 }
@@ -299,32 +298,6 @@ fn late_rows_of_a_site_are_added_up_over_restarts_of_site_cloud_and_leader() {
     assert_eq!(late(&mut cluster), (86, 86));
     assert_eq!(events(&cluster, &id, "LOSS"), ["site `plant-a`: late rows of table `a`: 81 of 500"], "once");
     assert_eq!(job(&mut cluster).losses.expect("counted").said.len(), 1);
-}
-
-#[test]
-fn losses_of_one_part_are_not_recounted_when_another_restarts() {
-    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
-    let counts = |cluster: &mut ScriptedCluster, a: u64, b: u64| {
-        all_report(cluster, |table, load| {
-            load.counts[Counter::BadRows] = match table {
-                "a" => a,
-                "b" => b,
-                _ => 0,
-            }
-        });
-    };
-    let lost = |cluster: &mut ScriptedCluster| {
-        let job = job(cluster);
-        (job.losses.expect("counted").bad_rows, job.kept_losses.is_some())
-    };
-    counts(&mut cluster, 60, 40);
-    assert_eq!(lost(&mut cluster), (100, true));
-    cluster.fails("w1", COUNTS, "no broker");
-    assert_eq!(lost(&mut cluster), (100, false), "it has not said yet what waits in its log");
-    cluster.pass(5_000);
-    assert_eq!(cluster.job("j").state, JobState::Running);
-    counts(&mut cluster, 3, 41);
-    assert_eq!(lost(&mut cluster), (104, true));
 }
 
 #[test]

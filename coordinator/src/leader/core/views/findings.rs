@@ -16,7 +16,6 @@ use crate::leader::core::job::blocklist::WorkerFailures;
 use crate::leader::core::upgrades::find_latest_upgrade;
 use crate::meta::{JobRecord, JobState};
 use crate::stall::StallKind;
-use ef_proto::counters::Counter;
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::WorkerId;
 use ef_proto::wire::generated::control::{Finding, Site};
@@ -28,8 +27,8 @@ pub(super) const SITE_FINDINGS_MAX: usize = 5;
 /// A site that was restored from an older state is reported for this long.
 const RESTORED_SITE_MS: u64 = 24 * 3_600_000;
 
-/// A failed job is reported for this long, unless a newer job has the same name.
-const FAILED_JOB_MS: u64 = 24 * 3_600_000;
+/// The overview reports the problems of an ended job for this long, unless a newer job has the same name.
+const ENDED_JOB_MS: u64 = 24 * 3_600_000;
 
 /// Grace period before a problem is reported: every job briefly waits for workers after submission, and a worker
 /// reconnects after a broken stream.
@@ -61,7 +60,8 @@ impl ClusterView<'_> {
             is_changing: job.pending.is_some(),
             checkpoint: checkpoint_to_resume.map(|checkpoint| job.checkpoint_path(checkpoint.epoch)),
             loads: load,
-            losses: self.list_recent_losses(job, now),
+            losses: self.list_diagnosed_losses(job, now),
+            savepoint: self.diagnose_savepoint_of_stop(job),
             input_warnings: execution.map(list_input_warnings).unwrap_or_default(),
             model_warnings: self.list_model_warnings(job, WarningAudience::ThisCluster),
             slow_clocks: slow_clocks.take(SITE_FINDINGS_MAX).collect(),
@@ -87,29 +87,22 @@ impl ClusterView<'_> {
         stall.map_or(ErrorKind::Other, |stall| stall.cause)
     }
 
-    /// The counters of lost rows that have grown recently, each as (counter, total, first bad row).
-    fn list_recent_losses(&self, job: &JobRecord, now: u64) -> Vec<(Counter, u64, Option<&str>)> {
-        let Some(execution) = self.find_execution_if_active(job) else { return Vec::new() };
-
-        let mut losses = Vec::new();
-        for counter in execution.diagnostics.iter_recently_grown_loss_counters(now) {
-            let totals = self.sum_job_losses(job).total.counts();
-            let first_bad_row = match counter {
-                // A subtask reports the error of a field only while it has no bad row.
-                Counter::FailedFields if totals[Counter::BadRows] > 0 => None,
-                Counter::BadRows | Counter::FailedFields => {
-                    execution.metrics.iter_loads().find_map(|load| load.first_bad.as_deref())
-                }
-                _ => None,
-            };
-            losses.push((counter, totals[counter], first_bad_row));
-        }
-        losses
+    /// The savepoint that a job was stopped with, if the job has ended and the savepoint has not completed.
+    fn diagnose_savepoint_of_stop(&self, job: &JobRecord) -> Option<Finding> {
+        let id = job.stopping.as_ref().filter(|_| job.state == JobState::Finished)?.savepoint.as_ref()?;
+        let subject = FindingSubject { about: "job", id: &job.id.0, name: &job.name };
+        insight::savepoints::diagnose_savepoint_of_stop(
+            subject,
+            self.meta.savepoints.get(id)?,
+            self.savepoint_copier.last_error(id),
+        )
     }
 
     pub(super) fn should_show_finding_in_overview(&self, job: &JobRecord, finding: &Finding, now: u64) -> bool {
         match job.state {
-            JobState::Failed => now < job.since_ms + FAILED_JOB_MS && !self.has_newer_job_with_same_name(job),
+            state if state.has_ended() => {
+                needs_attention(finding) && now < job.since_ms + ENDED_JOB_MS && !self.has_newer_job_with_same_name(job)
+            }
             JobState::Pending if finding.kind == StallKind::Workers.name() => now >= job.since_ms + GRACE_MS,
             _ => needs_attention(finding),
         }

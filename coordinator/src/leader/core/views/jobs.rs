@@ -85,7 +85,7 @@ impl ClusterView<'_> {
             sites_running: sites.running,
             waits: explanation.stall_kind.map_or("", StallKind::name).into(),
             losses: Some(losses.total),
-            kept_losses: losses.durable,
+            kept_losses: losses.elsewhere,
             ..Job::default()
         };
 

@@ -5,13 +5,14 @@
 //! the metrics that its worker last reported.
 
 use super::ClusterView;
+use crate::insight::losses::{JobLoss, describe_late_row, is_diagnosed};
 use crate::leader::core::job::JobExecution;
 use crate::leader::core::job::notices::NOTICE_ROWS_MIN;
 use crate::leader::core::outbox::event_kind;
-use crate::leader::core::sites::loss_counts_or_zero;
 use crate::losses::select_warnings;
 use crate::meta::JobRecord;
-use ef_proto::counters::Counter;
+use ef_proto::checkpoint::LossCounts;
+use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::features::Feature;
 use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::InputWarning;
@@ -25,9 +26,9 @@ const MODEL_WARNINGS_MAX: usize = 8;
 /// The counts of a job's lost rows.
 pub(super) struct JobLosses {
     pub total: Losses,
-    /// The counts that survive a leader change: rows lost at edge sites or dropped from send buffers. None until every
-    /// subtask and site has reported, because a lower total would look like a counter reset.
-    pub durable: Option<Losses>,
+    /// The rows lost at edge sites or dropped from send buffers. None until every subtask and site has reported, because
+    /// a lower total would look like a counter reset.
+    pub elsewhere: Option<Losses>,
 }
 
 /// Where a warning is shown.
@@ -40,31 +41,66 @@ pub(super) enum WarningAudience {
 
 impl ClusterView<'_> {
     pub(super) fn sum_job_losses(&self, job: &JobRecord) -> JobLosses {
+        let (total, elsewhere) = self.count_job_losses(job);
+        let model_warnings = self.list_model_warnings(job, WarningAudience::Parent);
+        let mut losses = Losses { said: list_latest_loss_messages(job), model_warnings, ..Losses::new(&total.counts) };
+
+        // The examples quote rows, and this message goes to the parent.
+        let has_examples = !total.first_bad_row.is_empty() || !total.first_bad_field.is_empty();
+        if has_examples && !mentions_residency_options(job) {
+            losses.first_bad_row = total.first_bad_row;
+            losses.first_bad_field = total.first_bad_field;
+        }
+        JobLosses { total: losses, elsewhere: elsewhere.as_ref().map(Losses::new) }
+    }
+
+    /// All that a job has lost, and the counts of [`JobLosses::elsewhere`].
+    fn count_job_losses(&self, job: &JobRecord) -> (LossCounts, Option<CounterValues>) {
         let execution = self.executions.get(&job.id);
-        let parts = self.sites.list_sites_of_job(job);
+        let stored = job.totals.as_deref().and_then(|totals| totals.reported.as_deref());
+        let reported = execution.map(|execution| &*execution.losses).or(stored);
 
-        // Add up the losses of deleted sites, of the send buffers here, and of the current sites.
-        let mut durable = loss_counts_or_zero(&job.deleted_losses);
-        for load in execution.iter().flat_map(|execution| execution.metrics.iter_loads()) {
-            durable[Counter::DroppedRows] += load.backlog.map_or(0, |backlog| backlog.dropped_rows);
+        let mut total = reported.map(|reported| reported.highest.clone()).unwrap_or_default();
+        if let Some(checkpointed) = job.checkpointed_losses() {
+            total.raise_to(&checkpointed.total);
         }
-        for losses in parts.iter().filter_map(|part| part.report?.losses.as_ref()) {
-            durable.add(&losses.counts());
+        if let Some(totals) = &job.totals {
+            total.counts.add(&totals.lost);
         }
 
-        let mut total = execution.map(|execution| execution.metrics.count_lost_rows()).unwrap_or_default();
-        total.add(&durable);
+        let mut elsewhere = self.sites.sum_losses_at_sites(job);
+        if let Some(execution) = execution {
+            execution.metrics.add_rows_dropped_from_buffers(&mut elsewhere.counts);
+        }
 
         let have_subtasks_reported =
             execution.is_some_and(|execution| execution.metrics.have_all_subtasks_reported(&execution.plan));
         let awaits_site_reports = self.sites.is_in_reconnect_grace_period()
-            && parts.iter().any(|part| !self.sites.has_reported_jobs(part.site));
-        let model_warnings = self.list_model_warnings(job, WarningAudience::Parent);
-
-        JobLosses {
-            total: Losses { said: list_latest_loss_messages(job), model_warnings, ..Losses::new(&total) },
-            durable: if have_subtasks_reported && !awaits_site_reports { Some(Losses::new(&durable)) } else { None },
+            && self.sites.list_sites_of_job(job).iter().any(|part| !self.sites.has_reported_jobs(part.site));
+        let is_current = have_subtasks_reported && !awaits_site_reports && !job.state.has_ended();
+        if !is_current && let Some(reported) = reported {
+            elsewhere.raise_to(&reported.elsewhere);
         }
+
+        total.counts.add(&elsewhere.counts);
+        total.fill_examples(&elsewhere);
+        (total, (is_current || job.state.has_ended()).then_some(elsewhere.counts))
+    }
+
+    /// Every kind of loss that a job has had, for its diagnosis.
+    pub(super) fn list_diagnosed_losses(&self, job: &JobRecord, now: u64) -> Vec<JobLoss> {
+        let (total, _) = self.count_job_losses(job);
+        let execution = self.executions.get(&job.id);
+
+        let mut losses = Vec::new();
+        for (counter, count) in total.counts.iter().filter(|(counter, _)| is_diagnosed(*counter)) {
+            let first = total.example(counter).map(str::to_string);
+            let first_since_restart =
+                execution.and_then(|execution| describe_first_since_deployment(execution, counter));
+            let is_recent = execution.is_some_and(|execution| execution.diagnostics.has_grown_recently(counter, now));
+            losses.push(JobLoss { counter, count, is_recent, first, first_since_restart });
+        }
+        losses
     }
 
     /// The current problems of a job's learners, such as a version that is held back. Each warning is a line with the
@@ -84,6 +120,13 @@ impl ClusterView<'_> {
         warnings.truncate(MODEL_WARNINGS_MAX);
         warnings
     }
+}
+
+fn describe_first_since_deployment(execution: &JobExecution, counter: Counter) -> Option<String> {
+    if counter == Counter::LateRows {
+        return execution.metrics.iter_loads().find_map(|load| load.first_late).map(describe_late_row);
+    }
+    execution.metrics.list_current_losses(&execution.plan).examples().example(counter).map(str::to_string)
 }
 
 fn list_local_model_warnings(job: &JobRecord, execution: &JobExecution, audience: WarningAudience) -> Vec<String> {

@@ -29,6 +29,7 @@ use super::access::AccessControl;
 use super::config::LeaderConfig;
 use super::job::JobExecutions;
 use super::leadership::Leadership;
+use super::savepoints::SavepointCopier;
 use super::sites::SiteDirectory;
 use super::slots::SlotPlanner;
 use super::upgrades::UpgradeTracker;
@@ -46,6 +47,7 @@ pub struct ClusterView<'a> {
     pub workers: &'a WorkerRegistry,
     pub sites: SiteDirectory<'a>,
     pub upgrades: &'a UpgradeTracker,
+    pub savepoint_copier: &'a SavepointCopier,
     pub caller: &'a ApiCaller,
 }
 

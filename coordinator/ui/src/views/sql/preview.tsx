@@ -6,6 +6,7 @@ import { path, post } from "../../api/client";
 import { useTopic } from "../../api/stream";
 import type { JobDescription, JobGraph } from "../../api/types";
 import { Note, Sentence, Waiting } from "../../parts/bits";
+import { FindingList } from "../../parts/findings";
 import { hasEnded } from "../job";
 import { Results } from "../job/results";
 
@@ -22,6 +23,7 @@ export function Preview({ job }: { job: string }): JSX.Element {
     };
   }, [job]);
   if (!topic.value) return <Waiting topic={topic} />;
+  const losses = topic.value.findings.filter(({ kind }) => kind === "losses" || kind === "past_losses");
   const lead =
     state === "FAILED" ? "The preview has failed" : hasEnded(state) ? "Stopped reading" : "The preview is waiting";
   return (
@@ -33,6 +35,7 @@ export function Preview({ job }: { job: string }): JSX.Element {
           </Note>
         )}
       </div>
+      {losses.length > 0 && <FindingList findings={losses} here={job} isBrief />}
       <Results graph={topic.value} isOver={hasEnded(state)} isPreview />
     </>
   );

@@ -1,0 +1,179 @@
+//! Adds up a job's losses over restarts, rescales, new SQL and leader changes, and counts each of them once. No I/O.
+//!
+//! A subtask counts from its deployment. Each checkpoint stores the job's total, and the part that each running
+//! deployment has in it. The current total is that of the last checkpoint plus what the deployments have counted since.
+//!
+//! When a deployment ends, the rows after the checkpoint are read again, so its later counts are discarded. Only those
+//! that no replay repeats, such as missed polls of a Modbus device, go into the next checkpoint. Users see the highest total
+//! so far, which does not fall while a replay catches up.
+
+use crate::meta::{CheckpointLosses, DeploymentLosses, ReportedLosses};
+use ef_proto::checkpoint::LossCounts;
+use ef_proto::connector::{SourceConnector, TableFormat, TelemetryFormat};
+use ef_proto::counters::{Counter, CounterValues};
+use ef_proto::ids::Incarnation;
+use ef_proto::plan::OperatorKind;
+
+#[cfg(test)]
+mod tests;
+
+/// The longest example that is stored. Every checkpoint's record repeats it.
+const EXAMPLE_CHARS_MAX: usize = 400;
+
+/// The losses of a job's current deployments, as heartbeats or the acknowledgements of a checkpoint have them.
+#[derive(Default)]
+pub struct CurrentLosses {
+    deployments: Vec<DeploymentLosses>,
+    examples: LossCounts,
+}
+
+impl CurrentLosses {
+    pub fn add_subtask(&mut self, region: u32, incarnation: Incarnation, kind: &OperatorKind, losses: &LossCounts) {
+        let counts = losses.counts;
+        let unrepeated = counts.only(|counter| !is_repeated_by_replay(kind, counter));
+        let subtask = DeploymentLosses { region, incarnation, counts, unrepeated };
+        match self.deployments.iter_mut().find(|known| is_same_deployment(known, &subtask)) {
+            Some(known) => add_counts(known, &subtask),
+            None => self.deployments.push(subtask),
+        }
+
+        self.examples.fill_examples(losses);
+        for example in [&mut self.examples.first_bad_row, &mut self.examples.first_bad_field] {
+            if let Some((end, _)) = example.char_indices().nth(EXAMPLE_CHARS_MAX) {
+                example.truncate(end);
+                example.push('…');
+            }
+        }
+    }
+
+    /// The first bad row and field since the subtasks were deployed.
+    pub fn examples(&self) -> &LossCounts {
+        &self.examples
+    }
+}
+
+/// Whether an operator that is restored from a checkpoint counts again what it had counted after that checkpoint.
+fn is_repeated_by_replay(kind: &OperatorKind, counter: Counter) -> bool {
+    let OperatorKind::Source(source) = kind else { return true };
+
+    // These sources find a gap in the input that they read again. The others learn of it once, when it occurs.
+    let finds_gaps_again = match &source.connector {
+        SourceConnector::Filesystem(_) | SourceConnector::Kafka(_) | SourceConnector::Bridge(_) => true,
+        SourceConnector::Described(spec) => spec.connector.name == "opcua",
+        _ => false,
+    };
+    let is_sparkplug =
+        matches!(&source.format, Some(TableFormat::Telemetry(options)) if options.format == TelemetryFormat::Sparkplug);
+
+    match counter {
+        Counter::ConnectionErrors | Counter::CommitFailures | Counter::DroppedFrames => false,
+        Counter::LostRows => finds_gaps_again || is_sparkplug,
+        Counter::LostBytes => finds_gaps_again,
+        _ => true,
+    }
+}
+
+/// The losses of the checkpoint that follows `previous`, from its acknowledgements. None if there are none.
+pub fn build_checkpoint_losses(
+    previous: Option<&CheckpointLosses>,
+    acknowledged: CurrentLosses,
+    reported: &ReportedLosses,
+) -> Option<Box<CheckpointLosses>> {
+    let total = sum_losses(previous, &acknowledged, reported);
+    total.counts.iter().next()?;
+    Some(Box::new(CheckpointLosses { total, deployments: acknowledged.deployments }))
+}
+
+/// Brings `reported` up to date with the job's last checkpoint and its latest heartbeats.
+pub fn record_losses(reported: &mut ReportedLosses, checkpoint: Option<&CheckpointLosses>, current: &CurrentLosses) {
+    reported.deployments.retain(|deployment| !is_settled(deployment, checkpoint));
+    for deployment in &current.deployments {
+        if deployment.unrepeated.iter().next().is_some() && !is_settled(deployment, checkpoint) {
+            remember_deployment(&mut reported.deployments, deployment, checkpoint);
+        }
+    }
+
+    let total = sum_losses(checkpoint, current, reported);
+    reported.highest.raise_to(&total);
+}
+
+fn remember_deployment(
+    remembered: &mut Vec<DeploymentLosses>,
+    deployment: &DeploymentLosses,
+    checkpoint: Option<&CheckpointLosses>,
+) {
+    if let Some(known) = remembered.iter_mut().find(|known| is_same_deployment(known, deployment)) {
+        // A new leader hears of a deployment's subtasks one worker at a time.
+        known.unrepeated = known.unrepeated.with(&deployment.unrepeated, u64::max);
+        known.counts = known.unrepeated;
+        return;
+    }
+
+    // A job that restarts again and again without a checkpoint must not make the list grow.
+    let is_mergeable = |known: &DeploymentLosses| {
+        known.region == deployment.region
+            && known.incarnation < deployment.incarnation
+            && find_in_checkpoint(known, checkpoint).is_none()
+    };
+    if let (Some(first), Some(last)) =
+        (remembered.iter().position(is_mergeable), remembered.iter().rposition(is_mergeable))
+        && first < last
+    {
+        let oldest = remembered.remove(first);
+        add_counts(&mut remembered[last - 1], &oldest);
+    }
+    remembered.push(DeploymentLosses { counts: deployment.unrepeated, ..deployment.clone() });
+}
+
+fn sum_losses(checkpoint: Option<&CheckpointLosses>, current: &CurrentLosses, reported: &ReportedLosses) -> LossCounts {
+    let mut total = checkpoint.map(|checkpoint| checkpoint.total.clone()).unwrap_or_default();
+    total.fill_examples(&current.examples);
+
+    let mut add_growth = |deployment: &DeploymentLosses, select: fn(&DeploymentLosses) -> CounterValues| {
+        if !is_settled(deployment, checkpoint) {
+            let stored = find_in_checkpoint(deployment, checkpoint).map(select).unwrap_or_default();
+            total.counts.add(&select(deployment).with(&stored, u64::saturating_sub));
+        }
+    };
+    for deployment in &current.deployments {
+        add_growth(deployment, |losses| losses.counts);
+    }
+    for deployment in &reported.deployments {
+        if !current.deployments.iter().any(|running| is_same_deployment(running, deployment)) {
+            add_growth(deployment, |losses| losses.unrepeated);
+        }
+    }
+    total
+}
+
+/// Whether the deployment had ended before the checkpoint, which therefore has all that counts of it.
+fn is_settled(deployment: &DeploymentLosses, checkpoint: Option<&CheckpointLosses>) -> bool {
+    let Some(CheckpointLosses { deployments, .. }) = checkpoint else { return false };
+    find_in_checkpoint(deployment, checkpoint).is_none()
+        && deployments.iter().any(|later| later.incarnation >= deployment.incarnation)
+}
+
+fn find_in_checkpoint<'a>(
+    deployment: &DeploymentLosses,
+    checkpoint: Option<&'a CheckpointLosses>,
+) -> Option<&'a DeploymentLosses> {
+    checkpoint?.deployments.iter().find(|stored| is_same_deployment(stored, deployment))
+}
+
+fn is_same_deployment(left: &DeploymentLosses, right: &DeploymentLosses) -> bool {
+    left.region == right.region && left.incarnation == right.incarnation
+}
+
+fn add_counts(sum: &mut DeploymentLosses, more: &DeploymentLosses) {
+    sum.counts.add(&more.counts);
+    sum.unrepeated.add(&more.unrepeated);
+}
+
+/// Whether the counts of a running job must be written to the decision log again. Checkpoints store them too, so that
+/// is needed only when one has doubled, and a job that constantly loses rows does not fill the log.
+pub fn has_doubled(persisted: &ReportedLosses, current: &ReportedLosses) -> bool {
+    let pairs = [(&persisted.highest, &current.highest), (&persisted.elsewhere, &current.elsewhere)];
+    pairs.into_iter().any(|(old, new)| {
+        new.counts.iter().any(|(counter, count)| count.leading_zeros() < old.counts[counter].leading_zeros())
+    })
+}
