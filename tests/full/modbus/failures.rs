@@ -10,27 +10,18 @@ use ef_tests::wait::{self, PATIENCE};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Two requests whose responses have the same form.
 const COLUMNS: [&str; 2] = ["a INT=holding:10:uint16", "b INT=holding:100:uint16"];
 
-/// Responds to one request for `b` after 1.4 seconds, and to none for `b` before it.
+/// Responds to the first request for `b` after 1.4 seconds.
 fn start_device_with_late_response(transport: ModbusTransport) -> MockModbusDevice {
-    let mut last_response_at = Instant::now();
     let mut was_late = false;
-
     MockModbusDevice::start(transport, move |request| {
-        if request.address == 100 && !was_late {
+        if request.address == 100 && !std::mem::replace(&mut was_late, true) {
             wait::lasting(Duration::from_millis(1_400));
-            // A busy machine may stretch the delay to two timeouts, after which RTU cannot recognize a late response.
-            if last_response_at.elapsed() > Duration::from_millis(1_700) {
-                return MockModbusReply::Silence;
-            }
-            was_late = true;
         }
-
-        last_response_at = Instant::now();
         request.echo_addresses()
     })
 }
@@ -49,6 +40,37 @@ fn response_that_is_late_by_1_4_timeouts_fills_no_other_column() {
         if transport == ModbusTransport::Tcp && rows[0]["status"] == "timeout" {
             assert!(device.list_requests()[2].connection > 0, "a timeout must end the connection");
         }
+    });
+}
+
+/// The first request for `b` gets no response in time. From then on, each response comes after the next request, until
+/// the device catches up.
+fn start_lagging_device(transport: ModbusTransport) -> MockModbusDevice {
+    let mut delayed = Vec::new();
+    let mut lagging_requests = 0;
+
+    MockModbusDevice::start(transport, move |request| {
+        let response = request.encode_response(&[request.address]);
+        if (lagging_requests == 0 && request.address != 100) || lagging_requests >= 4 {
+            return MockModbusReply::Bytes([std::mem::take(&mut delayed), response].concat());
+        }
+        lagging_requests += 1;
+        MockModbusReply::Bytes(std::mem::replace(&mut delayed, response))
+    })
+}
+
+#[test]
+fn rtu_response_that_comes_after_the_next_request_fills_no_other_column() {
+    check_concurrently([ModbusTransport::RtuOverTcp, ModbusTransport::Serial], |transport| {
+        let device = start_lagging_device(transport);
+        let table = declare_table("t", &device.url, &COLUMNS, &[("request.timeout", "300 ms")]);
+        let rows = read_table(&table, |rows| count_status(rows, "ok") >= 3);
+
+        for row in &rows {
+            assert!(row["a"] == 10 || row["a"].is_null() && row["status"] != "ok", "{transport:?}: {row:?}");
+            assert!(row["b"] == 100 || row["b"].is_null() && row["status"] != "ok", "{transport:?}: {row:?}");
+        }
+        assert!(device.list_requests().iter().any(|request| request.function == 4), "no barrier was sent");
     });
 }
 

@@ -2,17 +2,19 @@
 //!
 //! After a request without a valid response, the link is reset. That suffices for Modbus TCP. Over RTU the response may
 //! still arrive, also on a new connection to a converter, and it does not name its request. So nothing is sent until
-//! two timeouts after that request, and input is discarded before every request.
+//! two timeouts after that request, input is discarded before every request, and `resync` decides what is trusted.
 //!
 //! A table may be cancelled during a request, so the request counts as unfinished from before it is sent.
 
 use super::link::ModbusLink;
 use super::record::ReadFailure;
+use super::resync::{Action, ReadOutcome, RtuRead, UnansweredRequests};
 use crate::error::Error;
 use crate::modbus::address::AddressRange;
 use crate::modbus::endpoint::ModbusEndpoint;
 use crate::modbus::options::ModbusOptions;
 use crate::net::backoff;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -22,6 +24,14 @@ const STRAY_INPUT_SILENCE: Duration = Duration::from_millis(20);
 /// Sends one request at a time, for any number of tables.
 #[derive(Default)]
 pub struct ModbusConnection {
+    transport: ModbusTransport,
+    /// Over RTU, by unit.
+    unanswered: BTreeMap<u8, UnansweredRequests>,
+}
+
+/// The link to the endpoint, and its reconnection.
+#[derive(Default)]
+struct ModbusTransport {
     link: Option<ModbusLink>,
     has_unfinished_request: bool,
     /// From then on, no earlier request is responded to. None: unknown, as another process may have sent one.
@@ -38,25 +48,48 @@ struct ConnectionOutage {
 impl ModbusConnection {
     /// Why the last attempt to connect has failed.
     pub fn connect_error(&self) -> Option<&Error> {
-        self.outage.as_ref().map(|outage| &outage.error)
-    }
-
-    pub async fn read_range(
-        &mut self,
-        options: &ModbusOptions,
-        unit: u8,
-        range: AddressRange,
-    ) -> Result<Vec<u16>, ReadFailure> {
-        let was_open = self.link.is_some();
-        match self.send_request(options, unit, range).await {
-            // Devices close idle connections.
-            Err(ReadFailure::Unreachable) if was_open => self.send_request(options, unit, range).await,
-            outcome => outcome,
-        }
+        self.transport.outage.as_ref().map(|outage| &outage.error)
     }
 
     /// Connects, and waits until a request may be sent.
     pub async fn prepare_link(&mut self, options: &ModbusOptions) -> Result<(), ReadFailure> {
+        self.transport.prepare_link(options).await
+    }
+
+    pub async fn read_range(&mut self, options: &ModbusOptions, unit: u8, range: AddressRange) -> ReadOutcome {
+        let was_open = self.transport.link.is_some();
+        match self.read_once(options, unit, range).await {
+            // Devices close idle connections.
+            Err(ReadFailure::Unreachable) if was_open => self.read_once(options, unit, range).await,
+            outcome => outcome,
+        }
+    }
+
+    async fn read_once(&mut self, options: &ModbusOptions, unit: u8, range: AddressRange) -> ReadOutcome {
+        let ModbusConnection { transport, unanswered } = self;
+        transport.prepare_link(options).await?;
+        if !options.endpoint.is_rtu() {
+            return transport.send_request(options, unit, range).await;
+        }
+
+        let (mut read, mut action) = RtuRead::begin(unanswered.entry(unit).or_default(), range);
+        loop {
+            let outcome = match action {
+                Action::Send(range) => transport.send_request(options, unit, range).await,
+                Action::AwaitSilence => transport.listen(Duration::from_millis(2 * options.timeout_ms)).await,
+                Action::Finish(outcome) => return outcome,
+            };
+
+            action = read.step(outcome);
+            if matches!(action, Action::Send(_)) {
+                transport.prepare_link(options).await?;
+            }
+        }
+    }
+}
+
+impl ModbusTransport {
+    async fn prepare_link(&mut self, options: &ModbusOptions) -> Result<(), ReadFailure> {
         if std::mem::take(&mut self.has_unfinished_request) {
             self.link = self.link.take().and_then(ModbusLink::reset);
         }
@@ -74,13 +107,15 @@ impl ModbusConnection {
         Ok(())
     }
 
-    async fn send_request(
-        &mut self,
-        options: &ModbusOptions,
-        unit: u8,
-        range: AddressRange,
-    ) -> Result<Vec<u16>, ReadFailure> {
-        self.prepare_link(options).await?;
+    /// Fails if anything arrives within `duration`.
+    async fn listen(&mut self, duration: Duration) -> ReadOutcome {
+        sleep(duration).await;
+        let has_input = self.link.as_mut().ok_or(ReadFailure::Unreachable)?.discard_input()?;
+        if has_input { Err(ReadFailure::InvalidResponse) } else { Ok(Vec::new()) }
+    }
+
+    /// The link must be prepared.
+    async fn send_request(&mut self, options: &ModbusOptions, unit: u8, range: AddressRange) -> ReadOutcome {
         let link = self.link.as_mut().ok_or(ReadFailure::Unreachable)?;
 
         let limit = Duration::from_millis(options.timeout_ms);

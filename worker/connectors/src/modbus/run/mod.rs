@@ -11,6 +11,7 @@ mod poller;
 mod pool;
 mod record;
 mod report;
+mod resync;
 mod schedule;
 mod store;
 mod values;

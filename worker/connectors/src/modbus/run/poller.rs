@@ -3,6 +3,7 @@
 use super::pool::{self, SharedConnection};
 use super::record::{EncodedRecord, ReadFailure};
 use super::report::PollReporter;
+use super::resync::ReadOutcome;
 use super::schedule::PollSchedule;
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, Result};
@@ -17,8 +18,6 @@ use tokio::time::{Instant, sleep_until};
 /// A slow or large poll is stored in parts, so that its first readings do not wait for its last.
 const RECORD_AGE_MS_MAX: u64 = 200;
 const RECORD_BYTES_MAX: usize = 64 << 10;
-
-type ReadOutcome = std::result::Result<Vec<u16>, ReadFailure>;
 
 /// The driver of a [`PollSchedule`].
 pub struct UnitPoller {
