@@ -9,8 +9,8 @@
 #                               Mosquitto, PostgreSQL, PgBouncer, Redis, InfluxDB, VictoriaMetrics, Prometheus, curl, Clang and
 #                               Rust's target for WebAssembly (user-defined functions), DuckDB, Valgrind, systemd-analyze,
 #                               and for PLC sources mbpoll, pymodbus, asyncua and node-opcua
-#   sh deploy/setup.sh test     all of these, and for `make test-long` and the examples: Chromium, SUMO, containerd and, if
-#                               micromamba is there, Kubernetes, Helm and RabbitMQ from conda-forge
+#   sh deploy/setup.sh test     all of these, and for `make test-long` and the examples: Chromium, SUMO, containerd,
+#                               open62541 and, if micromamba is there, Kubernetes, Helm and RabbitMQ from conda-forge
 #   sh deploy/setup.sh vision   for cameras: ffmpeg, and ONNX Runtime and LiteRT from their makers' Python packages. `test-full`
 #                               includes it and, if micromamba is there, the RTSP server MediaMTX
 #   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Rust's library for that processor,
@@ -83,6 +83,7 @@ fi
 if [ "$stage" = test ]; then
 	need chromium chromium
 	need sumo sumo
+	need cmake cmake
 	if lacks containerd; then servers="$servers containerd"; fi
 fi
 if includes test-full; then
@@ -154,6 +155,9 @@ others() {
 	if ! includes test-full; then return; fi
 	if lacks_runtimes; then runtimes || echo "Tests of image models need ONNX Runtime and LiteRT and will say so" >&2; fi
 	plc_servers || echo "Tests of PLC sources need pymodbus, asyncua and node-opcua and will say so" >&2
+	if [ "$stage" = test ]; then
+		sh "$(dirname "$0")/open62541.sh" || echo "Tests of a second OPC UA server need open62541 and will say so" >&2
+	fi
 	mediamtx="$HOME/.cache/edgeflow/mediamtx"
 	if lacks mediamtx && [ ! -x "$mediamtx/bin/mediamtx" ] && ! lacks micromamba; then
 		micromamba create --yes --quiet --prefix "$mediamtx" --channel conda-forge mediamtx ||

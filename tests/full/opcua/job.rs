@@ -64,6 +64,14 @@ impl CopyJob {
         process.wait().expect("the job ends").stderr
     }
 
+    /// Waits until the job has failed, and returns its log.
+    #[track_caller]
+    pub fn await_failure(&mut self) -> String {
+        let done = self.process.take().expect("the job runs").wait().expect("the job ends");
+        assert_eq!(done.code, Some(1), "{}", done.stderr);
+        done.stderr
+    }
+
     pub fn read_log(&self) -> String {
         self.process.as_ref().map(RunningEfctl::logged).unwrap_or_default()
     }

@@ -20,13 +20,18 @@ fn both_sides_must_trust_each_other() {
     let key = generated.with_extension("key");
     assert_eq!(key.metadata().expect("it was generated").permissions().mode() & 0o777, 0o600);
     server.control(json!({"trust": certificate}));
-    job.await_log("the login has failed with Bad");
-    let log = job.stop();
-    assert!(!log.contains("guessed"), "{log}");
+    let log = job.await_failure();
+    assert!(log.contains("check 'username' and 'password'") && !log.contains("guessed"), "{log}");
+    assert_eq!(server.read_statistics()["requests"]["ActivateSession"], 1, "more attempts may lock the account");
 
     job.sql = job.sql.replace("secret:wrong", "secret:right");
     job.restart();
     job.await_last(COUNTER, "0");
+
+    // A table that has been read keeps its subscription while the password is corrected.
+    job.sql = job.sql.replace("secret:right", "secret:wrong");
+    job.restart();
+    job.await_log("does not send them again for 1 min; connecting again");
 
     job.sql = job.sql.replace(&server.read_certificate(), &certificate);
     job.restart();

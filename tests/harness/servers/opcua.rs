@@ -1,4 +1,8 @@
-//! Two independent OPC UA servers: node-opcua, which a test controls, and asyncua, which only counts.
+//! Independent OPC UA servers: node-opcua and open62541, which a test controls, and asyncua, which only counts.
+
+mod open62541;
+
+pub use open62541::Open62541Server;
 
 use super::server::{ExternalServer, ServerBinary};
 use crate::prerequisite::fail_as_missing;

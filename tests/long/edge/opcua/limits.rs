@@ -105,7 +105,7 @@ fn send_oversized_handshake(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Returns what follows the frame's kind and size.
-fn receive_frame(mut stream: &TcpStream) -> io::Result<Vec<u8>> {
+pub fn receive_frame(mut stream: &TcpStream) -> io::Result<Vec<u8>> {
     let mut header = [0_u8; 8];
     stream.read_exact(&mut header)?;
     let size = u32::from_le_bytes(header[4..].try_into().expect("four bytes"));

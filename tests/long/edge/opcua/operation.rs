@@ -60,7 +60,6 @@ fn subscription_survives_previews_revisions_and_savepoints() {
     await_rows(&cluster, &["0", "1", "2"]);
 
     let savepoint = cluster.ctl.stop_with_savepoint(&job);
-    server.await_statistics(|statistics| statistics["sessions"] == 0);
     server.write_values("Speed", [3, 4]);
     cluster.ctl.submit("second", &sql, &["--from-savepoint", &savepoint]);
     await_rows(&cluster, &["0", "1", "2", "3", "4"]);
@@ -74,7 +73,8 @@ fn subscription_survives_previews_revisions_and_savepoints() {
     });
     assert!(has_event, "{}", cluster.tail());
 
-    assert_eq!(server.read_statistics()["subscriptions"], 1);
+    let statistics = server.read_statistics();
+    assert!(statistics["subscriptions"] == 1 && statistics["sessions"] == 1, "{statistics}");
     cluster.ctl.efctl(&["cancel", "second"]).success();
     server.await_statistics(|statistics| statistics["sessions"] == 0 && statistics["subscriptions"] == 0);
 }

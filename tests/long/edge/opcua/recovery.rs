@@ -66,7 +66,7 @@ fn counter_has_every_value_once_across_twenty_kills_and_link_cuts() {
     job.restart();
     assert_every_value_once(&server, &mut job);
     let requests = &server.read_statistics()["requests"];
-    assert!(requests["CreateSubscription"] == 1 && requests["CreateSession"] == 3, "{requests}");
+    assert!(requests["CreateSubscription"] == 1 && requests["CreateSession"] == 2, "{requests}");
     assert!(requests["Write"].is_null() && requests["Call"].is_null(), "{requests}");
 }
 

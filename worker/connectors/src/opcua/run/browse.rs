@@ -2,9 +2,9 @@
 
 use super::binary::{BinaryReader, is_bad};
 use super::channel::OpcUaChannel;
-use super::response::{connection_error, report_refusal};
-use super::services::{ServerFacts, expect_results, parse_address, read_attributes};
-use super::stored::MonitoredNode;
+use super::response::{connection_error, is_too_large, report_refusal};
+use super::services::{ServerFacts, expect_results, parse_address, read_nodes};
+use super::stored::{MonitoredNode, StoredSubscription};
 use crate::error::{Error, Result};
 use crate::opcua::options::SubscriptionOptions;
 use crate::opcua::selection::{BrowsePattern, ListedNode, NAME_BYTES_MAX, NodeNamespace};
@@ -17,7 +17,9 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 /// The most nodes that a table may select, and that one pattern may visit.
 pub const NODES_MAX: usize = 100_000;
-const REFERENCES_PER_RESPONSE: u32 = 500;
+
+/// The error is the status with which the server has refused a request for its size.
+type UnlessTooLarge<T> = std::result::Result<T, StatusCode>;
 
 /// The nodes of a table at one server.
 #[derive(Default)]
@@ -34,13 +36,44 @@ impl SelectedNodes {
         self.nodes.iter().filter(|node| node.refusal.is_none()).count()
     }
 
+    /// Appends the nodes that `subscription` lacks. Returns the positions of all that exist and are not monitored.
+    pub fn merge_into(self, subscription: &mut StoredSubscription) -> Vec<usize> {
+        subscription.found = self.count_found();
+        subscription.found_max = subscription.found_max.max(subscription.found);
+        subscription.unmatched = self.unmatched;
+
+        let nodes = &mut subscription.nodes;
+        let mut known: HashMap<String, usize> = HashMap::new();
+        for (position, node) in nodes.iter().enumerate() {
+            // A listed node has no address while its namespace is missing.
+            let key = if node.address.is_empty() { &node.name } else { &node.address };
+            known.insert(key.clone(), position);
+        }
+
+        let mut candidates = Vec::new();
+        for node in self.nodes.into_iter().filter(|node| node.refusal.is_none()) {
+            match known.get(&node.address).or(known.get(&node.name)) {
+                Some(position) if nodes[*position].refusal.is_some() => {
+                    nodes[*position] = node;
+                    candidates.push(*position);
+                }
+                None if nodes.len() < NODES_MAX => {
+                    candidates.push(nodes.len());
+                    nodes.push(node);
+                }
+                Some(_) | None => {}
+            }
+        }
+        candidates
+    }
+
     fn add_node(&mut self, id: NodeId, name: String, path: String) -> Result<()> {
         let address = id.to_string();
         let position = *self.positions.entry(id).or_insert(self.nodes.len());
         match self.nodes.get_mut(position) {
             Some(known) if known.path.is_empty() => known.path = path,
             Some(_) => {}
-            None => self.nodes.push(MonitoredNode { name, path, address, refusal: None }),
+            None => self.nodes.push(MonitoredNode { name, path, address, ..MonitoredNode::default() }),
         }
 
         if self.nodes.len() > NODES_MAX {
@@ -66,9 +99,7 @@ pub async fn select_nodes(
             }
         }
     }
-    for batch in selected.nodes.chunks_mut(facts.nodes_per_request) {
-        mark_unknown_nodes(channel, batch).await?;
-    }
+    mark_unknown_nodes(channel, facts, &mut selected.nodes).await?;
 
     for pattern in &options.patterns {
         let variables = PatternSearch::new(pattern, facts).find_variables(channel).await?;
@@ -103,9 +134,13 @@ fn name_node(id: &NodeId, facts: &ServerFacts) -> String {
     }
 }
 
-async fn mark_unknown_nodes(channel: &mut OpcUaChannel, nodes: &mut [MonitoredNode]) -> Result<()> {
-    let response = read_attributes(channel, nodes.iter().map(parse_address), AttributeId::NodeClass).await?;
-    let classes = response.decode_values(nodes.len()).map_err(|status| report_refusal("Read", status))?;
+async fn mark_unknown_nodes(
+    channel: &mut OpcUaChannel,
+    facts: &ServerFacts,
+    nodes: &mut [MonitoredNode],
+) -> Result<()> {
+    let ids: Vec<NodeId> = nodes.iter().map(parse_address).collect();
+    let (classes, _) = read_nodes(channel, &ids, AttributeId::NodeClass, facts.nodes_per_request, usize::MAX).await?;
 
     for (node, class) in nodes.iter_mut().zip(classes) {
         if BinaryReader::new(&class).read_data_value().is_some_and(|class| class.status == StatusCode::BadNodeIdUnknown)
@@ -131,32 +166,73 @@ pub struct PatternSearch<'a> {
     /// The numbers of matched segments with which each node was reached. References can form cycles.
     visited: HashMap<NodeId, HashSet<usize>>,
     variables: Vec<ReachedNode>,
+    /// The size of a request, which shrinks when the server refuses one.
+    nodes_per_request: usize,
+    references_per_node: usize,
 }
 
 impl<'a> PatternSearch<'a> {
     pub fn new(pattern: &'a BrowsePattern, facts: &'a ServerFacts) -> Self {
         let root = ReachedNode { id: ObjectId::ObjectsFolder.into(), path: String::new(), matched: 0 };
-        PatternSearch { pattern, facts, queue: [root].into(), visited: HashMap::new(), variables: Vec::new() }
+        PatternSearch {
+            pattern,
+            facts,
+            queue: [root].into(),
+            visited: HashMap::new(),
+            variables: Vec::new(),
+            nodes_per_request: facts.nodes_per_request,
+            references_per_node: facts.references_per_node,
+        }
     }
 
     async fn find_variables(mut self, channel: &mut OpcUaChannel) -> Result<Vec<ReachedNode>> {
         while !self.queue.is_empty() {
-            let parents: Vec<_> = self.queue.drain(..self.queue.len().min(self.facts.nodes_per_request)).collect();
-            let mut postponed = Vec::new();
-            for (parent, page) in parents.iter().zip(browse_nodes(channel, &parents).await?) {
-                match page.status_code {
-                    StatusCode::BadNoContinuationPoints => postponed.push(parent),
-                    _ => self.visit_pages(channel, parent, page).await?,
-                }
-            }
+            let parents: Vec<_> = self.queue.drain(..self.queue.len().min(self.nodes_per_request)).collect();
+            let Err(status) = self.visit_parents(channel, &parents).await? else { continue };
 
-            // A server has few continuation points, and they are free again now.
-            for parent in postponed {
-                let page = browse_nodes(channel, std::slice::from_ref(parent)).await?.swap_remove(0);
-                self.visit_pages(channel, parent, page).await?;
+            if parents.len() > 1 {
+                self.nodes_per_request = parents.len() / 2;
+            } else if self.references_per_node > 1 {
+                self.references_per_node /= 2;
+            } else {
+                return Err(report_refusal(&format!("browsing {:?}", parents[0].path), status));
             }
+            // The children that were already visited are skipped.
+            parents.into_iter().rev().for_each(|parent| self.queue.push_front(parent));
         }
         Ok(self.variables)
+    }
+
+    async fn visit_parents(
+        &mut self,
+        channel: &mut OpcUaChannel,
+        parents: &[ReachedNode],
+    ) -> Result<UnlessTooLarge<()>> {
+        let pages = match browse_nodes(channel, parents, self.references_per_node).await? {
+            Ok(pages) => pages,
+            Err(status) => return Ok(Err(status)),
+        };
+
+        let mut postponed = Vec::new();
+        for (parent, page) in parents.iter().zip(pages) {
+            if page.status_code == StatusCode::BadNoContinuationPoints {
+                postponed.push(parent);
+            } else if let Err(status) = self.visit_pages(channel, parent, page).await? {
+                return Ok(Err(status));
+            }
+        }
+
+        // A server has few continuation points, and they are free again now.
+        for parent in postponed {
+            let visited = match browse_nodes(channel, std::slice::from_ref(parent), self.references_per_node).await? {
+                Ok(mut pages) => self.visit_pages(channel, parent, pages.swap_remove(0)).await?,
+                Err(status) => Err(status),
+            };
+            if visited.is_err() {
+                return Ok(visited);
+            }
+        }
+        Ok(Ok(()))
     }
 
     async fn visit_pages(
@@ -164,8 +240,11 @@ impl<'a> PatternSearch<'a> {
         channel: &mut OpcUaChannel,
         parent: &ReachedNode,
         mut page: BrowseResult,
-    ) -> Result<()> {
+    ) -> Result<UnlessTooLarge<()>> {
         for _ in 0..NODES_MAX {
+            if is_too_large(page.status_code) {
+                return Ok(Err(page.status_code));
+            }
             let is_invisible =
                 matches!(page.status_code, StatusCode::BadUserAccessDenied | StatusCode::BadNodeIdUnknown);
             if is_bad(page.status_code) && !is_invisible {
@@ -175,7 +254,7 @@ impl<'a> PatternSearch<'a> {
                 self.visit_child(parent, child)?;
             }
             if page.continuation_point.is_null_or_empty() {
-                return Ok(());
+                return Ok(Ok(()));
             }
 
             let request = BrowseNextRequest {
@@ -183,7 +262,11 @@ impl<'a> PatternSearch<'a> {
                 release_continuation_points: false,
                 continuation_points: Some(vec![page.continuation_point]),
             };
-            let response: BrowseNextResponse = channel.call(request.into()).await?;
+            let response = channel.exchange(request.into()).await?;
+            if is_too_large(response.status) {
+                return Ok(Err(response.status));
+            }
+            let response: BrowseNextResponse = response.decode("BrowseNext")?;
             page = expect_results(response.results, 1)?.swap_remove(0);
         }
         Err(connection_error(format!("the list of the nodes in {:?} does not end", parent.path)))
@@ -192,10 +275,12 @@ impl<'a> PatternSearch<'a> {
     pub fn visit_child(&mut self, parent: &ReachedNode, child: ReferenceDescription) -> Result<()> {
         let Some(id) = self.resolve_target(&child) else { return Ok(()) };
         let name = child.browse_name.name.as_ref();
-        // The standard's own nodes are the server's diagnostics, and properties such as a variable's unit.
-        let is_standard_property =
-            child.reference_type_id == ReferenceTypeId::HasProperty && child.browse_name.namespace_index == 0;
-        let is_hidden = parent.id == ObjectId::ObjectsFolder && id.namespace == 0 || is_standard_property;
+        // The standard's own nodes are the server's diagnostics, and properties such as a variable's unit. Some servers
+        // give their own objects an id in the standard's namespace, and others a name, but not both.
+        let has_standard_name = child.browse_name.namespace_index == 0;
+        let is_standard_object = parent.id == ObjectId::ObjectsFolder && id.namespace == 0;
+        let is_hidden =
+            has_standard_name && (is_standard_object || child.reference_type_id == ReferenceTypeId::HasProperty);
 
         for matched in self.pattern.match_child(parent.matched, name, is_hidden) {
             if !self.visited.entry(id.clone()).or_default().insert(matched) {
@@ -235,7 +320,11 @@ impl<'a> PatternSearch<'a> {
     }
 }
 
-async fn browse_nodes(channel: &mut OpcUaChannel, parents: &[ReachedNode]) -> Result<Vec<BrowseResult>> {
+async fn browse_nodes(
+    channel: &mut OpcUaChannel,
+    parents: &[ReachedNode],
+    references_per_node: usize,
+) -> Result<UnlessTooLarge<Vec<BrowseResult>>> {
     let descriptions = parents.iter().map(|parent| BrowseDescription {
         node_id: parent.id.clone(),
         browse_direction: BrowseDirection::Forward,
@@ -249,10 +338,13 @@ async fn browse_nodes(channel: &mut OpcUaChannel, parents: &[ReachedNode]) -> Re
     let request = BrowseRequest {
         request_header: channel.create_header(),
         view: Default::default(),
-        requested_max_references_per_node: REFERENCES_PER_RESPONSE,
+        requested_max_references_per_node: references_per_node as u32,
         nodes_to_browse: Some(descriptions.collect()),
     };
 
-    let response: BrowseResponse = channel.call(request.into()).await?;
-    expect_results(response.results, parents.len())
+    let response = channel.exchange(request.into()).await?;
+    if is_too_large(response.status) {
+        return Ok(Err(response.status));
+    }
+    expect_results(response.decode::<BrowseResponse>("Browse")?.results, parents.len()).map(Ok)
 }

@@ -6,7 +6,7 @@
 
 use super::binary::{BinaryReader, name_status};
 use super::identity::{ClientIdentity, generate_random_number};
-use super::response::{MESSAGE_BYTES_MAX, ServiceResponse, connection_error, create_encoding_context};
+use super::response::{MESSAGE_BYTES_MAX, ServiceResponse, connection_error, create_encoding_context, is_too_large};
 use crate::error::{Error, ErrorContext, Result};
 use crate::net::guard::AddressGuard;
 use crate::opcua::options::EndpointAddress;
@@ -18,8 +18,8 @@ use opcua_core::comms::tcp_types::{HelloMessage, MIN_CHUNK_SIZE};
 use opcua_core::sync::RwLock;
 use opcua_crypto::{CertificateStore, KeySize, SecurityPolicy, X509};
 use opcua_types::{
-    BinaryDecodable, ChannelSecurityToken, CloseSecureChannelRequest, DateTime, MessageSecurityMode, NodeId,
-    OpenSecureChannelRequest, OpenSecureChannelResponse, RequestHeader, SecurityTokenRequestType,
+    BinaryDecodable, BinaryEncodable, ChannelSecurityToken, CloseSecureChannelRequest, DateTime, MessageSecurityMode,
+    NodeId, OpenSecureChannelRequest, OpenSecureChannelResponse, RequestHeader, SecurityTokenRequestType,
     SimpleBinaryEncodable, StatusCode,
 };
 use std::collections::{BTreeMap, VecDeque};
@@ -38,6 +38,12 @@ const SYMMETRIC_HEADER_BYTES: usize = 16;
 const SEQUENCE_HEADER_BYTES: usize = 8;
 /// The longest padding that a chunk can announce, with its length byte.
 const PADDING_BYTES_MAX: usize = 256;
+/// The headers, padding and signature of a chunk.
+const CHUNK_OVERHEAD_BYTES_MAX: usize = 128;
+/// The id of its type, which precedes a request.
+const TYPE_ID_BYTES: usize = 4;
+/// How much of a server's reason for closing the connection is shown.
+const REASON_CHARS_MAX: usize = 200;
 /// How many chunks may arrive without completing a response. This is enough to skip one that is too large.
 const CHUNKS_WITHOUT_RESPONSE_MAX: usize = 4 * MESSAGE_BYTES_MAX / MIN_CHUNK_SIZE;
 /// A handshake response needs about three RSA blocks. Each one is decrypted before the sender is verified.
@@ -45,7 +51,7 @@ const HANDSHAKE_BLOCKS_MAX: usize = 8;
 /// Chunk numbers may wrap when they are this close to their maximum, to a number below this.
 const WRAP_MARGIN: u32 = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The largest response takes this long at about 220 kbit/s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 const KEY_LIFETIME_MS: u32 = 3_600_000;
@@ -73,6 +79,10 @@ pub struct OpcUaChannel {
     pub session_token: NodeId,
     /// By how much the server's clock was ahead at its last response.
     pub clock_lead_ms: i64,
+    /// The server has closed the connection because a request or its response was too large.
+    pub has_exceeded_limit: bool,
+    /// The largest request that the server accepts.
+    request_bytes_max: usize,
     stream: TcpStream,
     security: Option<ChannelSecurity>,
     cipher: SecureChannel,
@@ -89,10 +99,20 @@ pub struct OpcUaChannel {
 
 impl OpcUaChannel {
     pub async fn open(address: &EndpointAddress, security: Option<ChannelSecurity>) -> Result<OpcUaChannel> {
+        OpcUaChannel::open_on_socket(connect_socket(address).await?, &address.url, security).await
+    }
+
+    pub async fn open_on_socket(
+        stream: TcpStream,
+        url: &str,
+        security: Option<ChannelSecurity>,
+    ) -> Result<OpcUaChannel> {
         let mut channel = OpcUaChannel {
             session_token: NodeId::null(),
             clock_lead_ms: 0,
-            stream: connect_socket(address).await?,
+            has_exceeded_limit: false,
+            request_bytes_max: MESSAGE_BYTES_MAX,
+            stream,
             cipher: create_cipher(security.as_ref()),
             security,
             outgoing: SendBuffer::new(CHUNK_BYTES, MESSAGE_BYTES_MAX, 0, true),
@@ -106,7 +126,7 @@ impl OpcUaChannel {
             queued: VecDeque::new(),
         };
 
-        limit_wait(channel.negotiate_limits(&address.url)).await?;
+        limit_wait(channel.negotiate_limits(url)).await?;
         channel.exchange_keys(SecurityTokenRequestType::Issue).await?;
         Ok(channel)
     }
@@ -148,6 +168,12 @@ impl OpcUaChannel {
 
     /// Sends a request and waits for its response, which may have a bad status.
     pub async fn exchange(&mut self, request: RequestMessage) -> Result<ServiceResponse> {
+        // A server would close the connection instead.
+        if request.byte_len(&self.cipher.context().context()) + TYPE_ID_BYTES > self.request_bytes_max {
+            let server_ms = DateTime::now().as_chrono().timestamp_millis() + self.clock_lead_ms;
+            return Ok(ServiceResponse::from_fault(StatusCode::BadRequestTooLarge, server_ms));
+        }
+
         let id = self.send(request).await?;
         self.await_response(id).await
     }
@@ -167,7 +193,7 @@ impl OpcUaChannel {
     async fn negotiate_limits(&mut self, url: &str) -> Result<()> {
         let chunks_max = MESSAGE_BYTES_MAX / MIN_CHUNK_SIZE;
         let hello = HelloMessage::new(url, CHUNK_BYTES, CHUNK_BYTES, MESSAGE_BYTES_MAX, chunks_max);
-        self.stream.write_all(&hello.encode_to_vec()).await.map_err(report_broken_connection)?;
+        self.stream.write_all(&SimpleBinaryEncodable::encode_to_vec(&hello)).await.map_err(report_broken_connection)?;
 
         let frame = self.read_frame().await?;
         let mut reader = BinaryReader::new(&frame[FRAME_HEADER_BYTES..]);
@@ -178,6 +204,11 @@ impl OpcUaChannel {
         }
 
         self.outgoing.revise(chunk_bytes, 0, 0);
+        let _send_buffer = reader.read_u32();
+        let message_bytes = reader.read_u32().unwrap_or(0) as usize;
+        let chunks = reader.read_u32().unwrap_or(0) as usize;
+        let limits = [message_bytes, chunks.saturating_mul(chunk_bytes.min(CHUNK_BYTES) - CHUNK_OVERHEAD_BYTES_MAX)];
+        self.request_bytes_max = limits.into_iter().filter(|limit| *limit > 0).fold(MESSAGE_BYTES_MAX, usize::min);
         Ok(())
     }
 
@@ -250,7 +281,7 @@ impl OpcUaChannel {
                 }
                 if self.incoming.len() >= size as usize {
                     let frame = self.incoming.split_to(size as usize).freeze();
-                    return if frame.starts_with(b"ERR") { Err(report_server_error(&frame)) } else { Ok(frame) };
+                    return if frame.starts_with(b"ERR") { Err(self.read_server_error(&frame)) } else { Ok(frame) };
                 }
             }
 
@@ -259,6 +290,19 @@ impl OpcUaChannel {
                 return Err(connection_error("the server has closed the connection"));
             }
         }
+    }
+
+    fn read_server_error(&mut self, frame: &[u8]) -> Error {
+        let mut reader = BinaryReader::new(&frame[FRAME_HEADER_BYTES..]);
+        let status = reader.read_status().unwrap_or(StatusCode::Bad);
+        self.has_exceeded_limit = is_too_large(status);
+
+        let mut message = format!("the server has closed the connection with {}", name_status(status));
+        let reason = String::from_utf8_lossy(reader.read_string().unwrap_or_default());
+        if !reason.is_empty() {
+            message += &format!(" ({:?})", reason.chars().take(REASON_CHARS_MAX).collect::<String>());
+        }
+        connection_error(message)
     }
 
     /// Returns the response that the next chunk completes, with the id of its request.
@@ -394,7 +438,7 @@ fn create_cipher(security: Option<&ChannelSecurity>) -> SecureChannel {
     cipher
 }
 
-async fn connect_socket(EndpointAddress { host, port, .. }: &EndpointAddress) -> Result<TcpStream> {
+pub async fn connect_socket(EndpointAddress { host, port, .. }: &EndpointAddress) -> Result<TcpStream> {
     let addresses =
         tokio::net::lookup_host((host.as_str(), *port)).await.unavailable(|| "cannot resolve the host".into())?;
     let mut failure = "the host has no address".to_owned();
@@ -424,11 +468,6 @@ fn report_broken_connection(error: std::io::Error) -> Error {
 
 fn report_malformed_chunk() -> Error {
     connection_error("a response is not valid OPC UA, or its signature is wrong")
-}
-
-fn report_server_error(frame: &[u8]) -> Error {
-    let status = BinaryReader::new(&frame[FRAME_HEADER_BYTES..]).read_status().unwrap_or(StatusCode::Bad);
-    connection_error(format!("the server has closed the connection with {}", name_status(status)))
 }
 
 #[cfg(test)]

@@ -1,23 +1,27 @@
 //! The source's thread: connects for as long as the job runs, and executes the actions of the subscription's rules.
 //!
-//! An error with the code `Unavailable` is reported as a stall and retried. Any other fails the job.
+//! An error with the code `Unavailable` is reported as a stall and retried, and so is a refused login of a table that has
+//! been read before. Any other fails the job.
 
 use super::browse::select_nodes;
 use super::channel::OpcUaChannel;
 use super::identity::{SessionCredentials, generate_random_number};
+use super::login_pause::REFUSED_LOGINS;
+use super::monitoring::ItemCreator;
 use super::record::{LoggedReadings, ReadingRecord, ResumePoint};
 use super::response::{connection_error, report_refusal};
 use super::services::{self, ServerFacts};
-use super::session::{SessionRequest, close_session, open_session};
+use super::session::{OpenedSession, SessionRequest, can_reactivate, close_session, open_session};
 use super::stored::{SESSION_FILE, SUBSCRIPTION_FILE, SessionTicket, StoredSubscription, load_file, store_file};
 use super::subscription::{Action, Event, PUBLISH_REQUESTS, StepOutput, SubscriptionMachine};
-use super::warnings::{describe_clock_skew, describe_missing_nodes, list_missing_nodes};
+use super::warnings::{describe_clock_skew, lacks_room, list_missing_nodes, list_warnings};
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::intake::IntakeLog;
-use crate::metrics::StallReporter;
+use crate::metrics::{StallReporter, steady_ms};
 use crate::net::backoff;
 use crate::opcua::options::OpcUaOptions;
+use crate::sync::lock;
 use ef_proto::rpc::{InputWarning, SubtaskStallKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +33,10 @@ const TICK: Duration = Duration::from_secs(1);
 const LOG_RETRY: Duration = Duration::from_millis(200);
 /// How long a stopping job waits for the server to close the session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an abandoned session occupies the server. Its subscription lives longer.
+/// How long a session that no later connection reactivates occupies the server. Its subscription lives longer.
 const SESSION_TIMEOUT_MS: u64 = 60_000;
-/// A starting server may accept sessions before it has all nodes. Missing ones are searched for at growing intervals.
+/// A starting server may accept sessions before it has all nodes, and a full one may get room. Missing and refused nodes
+/// are tried again at growing intervals.
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// A session that can be reactivated but does not work is replaced after this many attempts.
@@ -53,6 +58,10 @@ pub struct SubscriptionDriver {
     last_failure: String,
     /// The consecutive responses whose time differed from this machine's.
     skewed_responses: usize,
+    /// How often the server has closed the connection because of a request's size.
+    halvings: u32,
+    /// Whether the table has had a subscription, here or on another worker.
+    has_subscribed: bool,
 }
 
 impl SubscriptionDriver {
@@ -65,7 +74,9 @@ impl SubscriptionDriver {
     ) -> Result<Self> {
         SessionCredentials::load_configured(&options.server, &context.secrets)?;
 
-        let subscription = load_file(&log, SUBSCRIPTION_FILE)?.unwrap_or_default();
+        let subscription: Option<StoredSubscription> = load_file(&log, SUBSCRIPTION_FILE)?;
+        let has_subscribed = subscription.is_some() || moved_at_ms.is_some();
+        let subscription = subscription.unwrap_or_default();
         let fingerprint = options.subscription.compute_fingerprint();
         let mut machine = SubscriptionMachine::new(subscription, read_resume_point(&log)?, fingerprint);
         if let Some(newest_ms) = moved_at_ms {
@@ -84,6 +95,8 @@ impl SubscriptionDriver {
             failures: 0,
             last_failure: String::new(),
             skewed_responses: 0,
+            halvings: 0,
+            has_subscribed,
         })
     }
 
@@ -94,12 +107,18 @@ impl SubscriptionDriver {
             _ = stopped => Ok(()),
         };
 
-        if let Some(channel) = channel {
-            let can_resume =
-                self.machine.has_subscription() && self.context.durable.is_some() && !self.context.is_last();
+        // Many servers do not transfer the subscriptions of a closed session, so one that the next run can reactivate
+        // stays open, as after a crash.
+        let can_resume = self.machine.has_subscription() && self.may_run_again();
+        let stays_open = can_resume && self.ticket.as_ref().is_some_and(can_reactivate);
+        if let Some(channel) = channel.filter(|_| !stays_open) {
             self.end_session(channel, !can_resume).await;
         }
         result.map_err(|error| error.with_message(format!("table \"{}\": {}", self.context.table, error.message)))
+    }
+
+    fn may_run_again(&self) -> bool {
+        self.context.durable.is_some() && !self.context.is_last()
     }
 
     /// The caller owns the channel, so that it can close the session after it has cancelled this.
@@ -109,6 +128,8 @@ impl SubscriptionDriver {
                 Err(error) if error.code == ErrorCode::Unavailable => self.report_failure(error),
                 ended => return ended,
             }
+
+            self.halvings += u32::from(channel.as_ref().is_some_and(|channel| channel.has_exceeded_limit));
 
             // Closing the session also deletes a subscription that is broken or half created.
             let is_obsolete = !self.machine.has_subscription();
@@ -125,36 +146,55 @@ impl SubscriptionDriver {
     }
 
     async fn serve_session(&mut self, channel: &mut Option<OpcUaChannel>) -> Result<()> {
-        // The durable directory is `<root>/<job>/<operator>`.
-        let root = self.context.durable.as_ref().and_then(|directory| directory.ancestors().nth(2));
-        let credentials = SessionCredentials::load(&self.options.server, &self.context.secrets, root)?;
-        let session = open_session(SessionRequest {
-            options: &self.options.server,
-            credentials: &credentials,
-            name: &format!("EdgeFlow {} {}", self.context.job, self.context.table),
-            timeout_ms: SESSION_TIMEOUT_MS.min(self.options.subscription.lifetime_ms),
-            previous: self.ticket.as_ref(),
-        })
-        .await?;
-
+        let session = self.log_in().await?;
         let channel = channel.insert(session.channel);
         self.store_ticket(Some(session.ticket));
-        let facts = services::read_server_facts(channel).await?;
+        let facts = services::read_server_facts(channel, self.halvings).await?;
         let connected = Event::Connected { server: facts.run, is_same_session: session.is_reactivated };
         self.handle_event(connected, channel, &facts).await?;
+        self.has_subscribed = true;
 
         self.receive_messages(channel, &facts).await
     }
 
+    async fn log_in(&self) -> Result<OpenedSession> {
+        // The durable directory is `<root>/<job>/<operator>`.
+        let root = self.context.durable.as_ref().and_then(|directory| directory.ancestors().nth(2));
+        let credentials = SessionCredentials::load(&self.options.server, &self.context.secrets, root)?;
+
+        let login = credentials.hash_login(&self.options.server.address.url);
+        let refusal_code = if self.has_subscribed { ErrorCode::Unavailable } else { ErrorCode::Denied };
+        if let Some(message) = lock(&REFUSED_LOGINS).find_refusal(login, steady_ms()) {
+            return Err(Error::new(refusal_code, message));
+        }
+
+        let lifetime_ms = self.options.subscription.lifetime_ms;
+        let will_be_reactivated = self.may_run_again() && self.ticket.as_ref().is_none_or(can_reactivate);
+        let opened = open_session(SessionRequest {
+            options: &self.options.server,
+            credentials: &credentials,
+            name: &format!("EdgeFlow {} {}", self.context.job, self.context.table),
+            timeout_ms: if will_be_reactivated { lifetime_ms } else { lifetime_ms.min(SESSION_TIMEOUT_MS) },
+            previous: self.ticket.as_ref(),
+        })
+        .await;
+
+        let mut refused = lock(&REFUSED_LOGINS);
+        match opened {
+            Err(error) if error.code == ErrorCode::Denied => {
+                Err(Error::new(refusal_code, refused.record_refusal(login, &error.message, steady_ms())))
+            }
+            opened => opened.inspect(|_| refused.forget_login(login)),
+        }
+    }
+
     async fn receive_messages(&mut self, channel: &mut OpcUaChannel, facts: &ServerFacts) -> Result<()> {
-        let missing = list_missing_nodes(self.machine.subscription());
+        let mut warnings = list_warnings(self.machine.subscription(), &self.options.subscription);
         let connected_at = Instant::now();
         let mut search_at = connected_at + SEARCH_INTERVAL_MIN;
 
         loop {
-            if let Some(list) = &missing {
-                self.report_warning(describe_missing_nodes(list));
-            }
+            warnings.iter().for_each(|warning| self.report_warning(warning.clone()));
 
             let tick_at = Instant::now() + TICK;
             while Instant::now() < tick_at
@@ -165,14 +205,41 @@ impl SubscriptionDriver {
             }
             self.handle_event(Event::Tick, channel, facts).await?;
 
-            if missing.is_some() && Instant::now() >= search_at {
-                let selected = select_nodes(channel, facts, &self.options.subscription).await?;
-                if selected.count_found() > self.machine.subscription().found {
-                    self.handle_event(Event::NodesAppeared, channel, facts).await?;
+            if Instant::now() >= search_at {
+                if list_missing_nodes(self.machine.subscription()).is_some() {
+                    self.add_missing_nodes(channel).await?;
+                    warnings = list_warnings(self.machine.subscription(), &self.options.subscription);
                 }
                 search_at = Instant::now() + connected_at.elapsed().min(SEARCH_INTERVAL_MAX);
             }
         }
+    }
+
+    /// Adds the nodes that were missing or refused to the running subscription, as far as the server accepts them now.
+    async fn add_missing_nodes(&mut self, channel: &mut OpcUaChannel) -> Result<()> {
+        // The server may have added a namespace, which changes the hash of its run.
+        let facts = services::read_server_facts(channel, self.halvings).await?;
+        let selected = select_nodes(channel, &facts, &self.options.subscription).await?;
+        let mut subscription = StoredSubscription { server: facts.run, ..self.machine.subscription().clone() };
+        let candidates = selected.merge_into(&mut subscription);
+        if candidates.is_empty() && subscription == *self.machine.subscription() {
+            return Ok(());
+        }
+
+        let server_ms = services::probe_server(channel).await?;
+        if !candidates.is_empty() {
+            let marked = StoredSubscription { is_being_extended: true, ..self.machine.subscription().clone() };
+            store_file(&self.log, SUBSCRIPTION_FILE, &marked)?;
+            self.step_machine(Event::Extending).await?;
+
+            candidates.iter().for_each(|position| subscription.nodes[*position].added_ms = Some(server_ms));
+            ItemCreator::new(channel, &facts, &self.options.subscription, &mut subscription)
+                .add_nodes(candidates)
+                .await?;
+        }
+
+        store_file(&self.log, SUBSCRIPTION_FILE, &subscription)?;
+        self.step_machine(Event::Extended { subscription, server_ms }).await.map(drop)
     }
 
     /// Handles the event, and the responses to its actions.
@@ -201,17 +268,19 @@ impl SubscriptionDriver {
         channel: &mut OpcUaChannel,
         facts: &ServerFacts,
     ) -> Result<Option<Event>> {
-        let StoredSubscription { id, nodes, .. } = self.machine.subscription();
+        let subscription = self.machine.subscription();
         Ok(match request {
             Action::Subscribe => Some(self.subscribe(channel, facts).await?),
-            Action::Transfer => Some(Event::Transferred(services::transfer_subscription(channel, *id).await?)),
-            Action::Publish(acknowledged) => {
-                services::request_message(channel, *id, acknowledged).await.map(|()| None)?
+            Action::Transfer => {
+                Some(Event::Transferred(services::transfer_subscriptions(channel, subscription.list_ids()).await?))
             }
-            Action::Republish(sequence) => {
-                Some(Event::Republished(services::republish_message(channel, *id, sequence).await?))
+            Action::Publish(acknowledged) => services::request_message(channel, acknowledged).await.map(|()| None)?,
+            Action::Republish(message) => {
+                Some(Event::Republished(services::republish_message(channel, message).await?))
             }
-            Action::Reread(stale) => Some(Event::Reread(services::read_values(channel, facts, nodes, &stale).await?)),
+            Action::Reread(stale) => {
+                Some(Event::Reread(services::read_values(channel, facts, &subscription.nodes, &stale).await?))
+            }
             Action::Probe => {
                 services::probe_server(channel).await?;
                 (!channel.has_queued_response()).then_some(Event::Probed)
@@ -238,20 +307,17 @@ impl SubscriptionDriver {
             found_max: previous.map_or(found, |previous| previous.found_max.max(found)),
             ..StoredSubscription::default()
         };
-        let server_ms = services::create_subscription(channel, facts, options, &mut subscription).await?;
+        let server_ms = ItemCreator::new(channel, facts, options, &mut subscription).create_subscription().await?;
 
         if subscription.nodes.iter().all(|node| node.refusal.is_some()) {
             // Options that have matched before have no typo, so the server is probably still starting.
-            let code = if previous.is_some() { ErrorCode::Unavailable } else { ErrorCode::Invalid };
+            let may_pass = previous.is_some() || lacks_room(&subscription);
+            let code = if may_pass { ErrorCode::Unavailable } else { ErrorCode::Invalid };
             let missing = list_missing_nodes(&subscription).unwrap_or_default();
             return Err(Error::new(
                 code,
                 format!("no node can be read: {missing}; `efctl sample` lists the server's nodes"),
             ));
-        }
-        if subscription.queue_size < options.queue_size {
-            let table = &self.context.table;
-            tracing::warn!("table \"{table}\": the server has reduced 'queue.size' to {}", subscription.queue_size);
         }
 
         store_file(&self.log, SUBSCRIPTION_FILE, &subscription)?;

@@ -10,18 +10,23 @@ use opcua_types::{EndpointDescription, MessageSecurityMode, UserTokenPolicy, Use
 use std::collections::BTreeSet;
 
 /// The accepted policies, best first. The older ones rely on SHA-1.
-const POLICIES: [SecurityPolicy; 3] =
+pub const POLICIES: [SecurityPolicy; 3] =
     [SecurityPolicy::Aes256Sha256RsaPss, SecurityPolicy::Basic256Sha256, SecurityPolicy::Aes128Sha256RsaOaep];
 /// Some servers offer only these for passwords. The library refuses the last one on a channel that is only signed.
 const WEAK_PASSWORD_POLICIES: [SecurityPolicy; 3] =
     [SecurityPolicy::Basic256, SecurityPolicy::Basic128Rsa15, SecurityPolicy::None];
 
+pub fn select_mode(security: MessageSecurity) -> MessageSecurityMode {
+    match security {
+        MessageSecurity::SignAndEncrypt => MessageSecurityMode::SignAndEncrypt,
+        MessageSecurity::Sign => MessageSecurityMode::Sign,
+        MessageSecurity::None => MessageSecurityMode::None,
+    }
+}
+
 pub fn choose_endpoint(endpoints: &[EndpointDescription], security: MessageSecurity) -> Result<EndpointDescription> {
-    let (mode, policies) = match security {
-        MessageSecurity::SignAndEncrypt => (MessageSecurityMode::SignAndEncrypt, &POLICIES[..]),
-        MessageSecurity::Sign => (MessageSecurityMode::Sign, &POLICIES[..]),
-        MessageSecurity::None => (MessageSecurityMode::None, &[SecurityPolicy::None][..]),
-    };
+    let mode = select_mode(security);
+    let policies = if security == MessageSecurity::None { &[SecurityPolicy::None][..] } else { &POLICIES[..] };
     for policy in policies {
         let mut with_mode = endpoints.iter().filter(|endpoint| endpoint.security_mode == mode);
         if let Some(endpoint) = with_mode.find(|endpoint| endpoint.security_policy_uri.as_ref() == policy.to_uri()) {

@@ -48,6 +48,12 @@ impl SessionCredentials {
         Ok(credentials)
     }
 
+    /// Identifies the user and the password at a server. It is kept only in memory.
+    pub fn hash_login(&self, url: &str) -> u64 {
+        let Some((user, password)) = &self.login else { return 0 };
+        ef_proto::keys::hash_bytes(format!("{url}\0{}\0{}", user.expose(), password.expose()).as_bytes())
+    }
+
     /// Loads only what the options name. Generating a key can take a minute on a small device.
     pub fn load_configured(options: &OpcUaServerOptions, secrets: &SecretResolver) -> Result<Self> {
         let mut credentials = SessionCredentials { client: None, pinned: Vec::new(), login: None };

@@ -1,16 +1,19 @@
 //! Reads an `opcua` table.
 //!
 //! The rules have no I/O: `subscription` gets each message exactly once or notices the gap, and `timeline` turns
-//! messages and gaps into records. `driver` executes their actions with `services` and `browse`, over a `session` on a
-//! secure `channel`. The task's `decoder` turns each `record` of the ingest log into rows.
+//! messages and gaps into records. `driver` executes their actions with `services`, `browse` and `monitoring`, over a
+//! `session` on a secure `channel`. The task's `decoder` turns each `record` of the ingest log into rows.
 
 mod binary;
 mod browse;
 mod channel;
 mod decoder;
+mod discovery;
 mod driver;
 mod endpoint;
 mod identity;
+mod login_pause;
+mod monitoring;
 mod record;
 mod repeats;
 mod response;

@@ -181,6 +181,20 @@ impl ServiceResponse {
     }
 }
 
+/// Whether a request that was refused with this status may succeed with fewer nodes.
+pub fn is_too_large(status: StatusCode) -> bool {
+    matches!(
+        status,
+        StatusCode::BadRequestTooLarge
+            | StatusCode::BadResponseTooLarge
+            | StatusCode::BadTcpMessageTooLarge
+            | StatusCode::BadTcpNotEnoughResources
+            | StatusCode::BadEncodingLimitsExceeded
+            | StatusCode::BadTooManyOperations
+            | StatusCode::BadOutOfMemory
+    )
+}
+
 pub fn report_refusal(request: &str, status: StatusCode) -> Error {
     connection_error(format!("{request} has failed with {}", name_status(status)))
 }

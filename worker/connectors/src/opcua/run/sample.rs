@@ -3,9 +3,10 @@
 use super::binary::{BinaryReader, EncodedValue, name_status};
 use super::browse::select_nodes;
 use super::channel::OpcUaChannel;
+use super::discovery::discover_endpoint;
 use super::identity::{SessionCredentials, encode_pem};
 use super::services::{format_value, read_server_facts, read_values};
-use super::session::{SessionRequest, close_session, discover_endpoint, open_session, read_server_certificate};
+use super::session::{SessionRequest, close_session, open_session, read_server_certificate};
 use super::stored::MonitoredNode;
 use crate::error::{Error, ErrorContext, Result};
 use crate::opcua::options::{BROWSE, NODES, OpcUaOptions, SERVER_CERTIFICATE, SubscriptionOptions};
@@ -15,6 +16,8 @@ use ef_proto::schema::{DataType, TimestampUnit};
 use opcua_crypto::X509;
 
 const SESSION_TIMEOUT_MS: u64 = 15_000;
+/// After this many, a request has one node and one reference.
+const HALVINGS_MAX: u32 = 9;
 const WATERMARK_DELAY_SECONDS: u64 = 5;
 const VALUE_CHARS_MAX: usize = 40;
 
@@ -45,23 +48,32 @@ async fn fill_table(table: &mut SampledTable, request: &SampleRequest, options: 
     let mut credentials = SessionCredentials::load(&options.server, &request.context.secrets, None)?;
     credentials.pinned.extend(unverified);
 
-    let session = SessionRequest {
-        options: &options.server,
-        credentials: &credentials,
-        name: "efctl sample",
-        timeout_ms: SESSION_TIMEOUT_MS,
-        previous: None,
+    let mut halvings = 0;
+    let value_type = loop {
+        let session = SessionRequest {
+            options: &options.server,
+            credentials: &credentials,
+            name: "efctl sample",
+            timeout_ms: SESSION_TIMEOUT_MS,
+            previous: None,
+        };
+        let mut channel = open_session(session).await?.channel;
+        let value_type = list_nodes(table, &mut channel, &options.subscription, request.limit as usize, halvings).await;
+        let may_succeed_smaller = channel.has_exceeded_limit && halvings < HALVINGS_MAX;
+        close_session(channel, true).await;
+
+        if !may_succeed_smaller {
+            break value_type;
+        }
+        halvings += 1;
     };
-    let mut channel = open_session(session).await?.channel;
-    let value_type = list_nodes(table, &mut channel, &options.subscription, request.limit as usize).await;
-    close_session(channel, true).await;
 
     declare_columns(table, value_type?);
     Ok(())
 }
 
 async fn pin_certificate(table: &mut SampledTable, options: &OpcUaOptions) -> Result<X509> {
-    let certificate = read_server_certificate(&discover_endpoint(&options.server).await?)?;
+    let certificate = read_server_certificate(&discover_endpoint(&options.server, None).await?.description)?;
     let pem = encode_pem("CERTIFICATE", certificate.as_byte_string().as_ref());
     let thumbprint = certificate.thumbprint().as_hex_string();
     if options.server.login.is_some() {
@@ -84,8 +96,9 @@ async fn list_nodes(
     channel: &mut OpcUaChannel,
     options: &SubscriptionOptions,
     limit: usize,
+    halvings: u32,
 ) -> Result<DataType> {
-    let facts = read_server_facts(channel).await?;
+    let facts = read_server_facts(channel, halvings).await?;
     let selected = select_nodes(channel, &facts, options).await?;
     if selected.count_found() == 0 {
         return Err(Error::invalid("no variable was found; without 'nodes' and 'browse', all are listed"));

@@ -1,31 +1,21 @@
-//! The requests that read values and manage a subscription. No request of this connector changes a variable.
+//! The requests that read values and receive a subscription's messages. No request of this connector changes a variable.
 
 use super::binary::{BinaryReader, encode_status, is_bad};
 use super::channel::OpcUaChannel;
-use super::identity::generate_random_number;
-use super::response::{ChangeMessage, ServiceResponse, connection_error, report_refusal};
-use super::stored::{MonitoredNode, StoredSubscription};
-use super::subscription::RereadValues;
+use super::response::{ChangeMessage, ServiceResponse, connection_error, is_too_large, report_refusal};
+use super::stored::MonitoredNode;
+use super::subscription::{MessageId, RereadValues};
 use crate::error::Result;
-use crate::opcua::options::SubscriptionOptions;
 use bytes::Bytes;
 use opcua_types::{
-    AttributeId, CreateMonitoredItemsRequest, CreateMonitoredItemsResponse, CreateSubscriptionRequest,
-    CreateSubscriptionResponse, DataChangeFilter, DataChangeTrigger, DeadbandType, DeleteSubscriptionsRequest,
-    ExtensionObject, MonitoredItemCreateRequest, MonitoringMode, MonitoringParameters, NodeId, PublishRequest,
-    ReadRequest, ReadValueId, RepublishRequest, StatusCode, SubscriptionAcknowledgement, TimestampsToReturn,
-    TransferSubscriptionsRequest, TransferSubscriptionsResponse, VariableId,
+    AttributeId, DeleteSubscriptionsRequest, NodeId, PublishRequest, ReadRequest, ReadValueId, RepublishRequest,
+    StatusCode, SubscriptionAcknowledgement, TimestampsToReturn, TransferSubscriptionsRequest,
+    TransferSubscriptionsResponse, VariableId,
 };
 
 /// Larger requests delay the control cycle of small PLCs.
 const NODES_PER_REQUEST: usize = 100;
-const CHANGES_PER_MESSAGE: u32 = 2_000;
-const KEEP_ALIVE_MS: u64 = 2_000;
-/// Each message costs one sync of the log, and the interval adds to the delay of an alarm.
-const PUBLISHING_MS_MIN: u64 = 100;
-const PUBLISHING_MS_MAX: u64 = 1_000;
-/// Longer intervals in a response are not believed.
-const INTERVAL_MS_MAX: f64 = 3_600_000.0;
+const REFERENCES_PER_NODE: usize = 500;
 /// A reread ends after this many bytes, and the next one continues.
 const REREAD_BYTES: usize = 4 << 20;
 
@@ -35,10 +25,14 @@ pub struct ServerFacts {
     pub run: u64,
     /// The URIs by index, with semicolons escaped as in a node id.
     pub namespaces: Vec<String>,
+    /// The sizes with which requests begin. One that the server refuses is halved.
     pub nodes_per_request: usize,
+    pub references_per_node: usize,
 }
 
-pub async fn read_server_facts(channel: &mut OpcUaChannel) -> Result<ServerFacts> {
+/// `halvings`: how often the server has closed the connection because a request was too large.
+pub async fn read_server_facts(channel: &mut OpcUaChannel, halvings: u32) -> Result<ServerFacts> {
+    let halve = |size: usize| size.checked_shr(halvings).unwrap_or(0).max(1);
     let variables = [
         VariableId::Server_NamespaceArray,
         VariableId::Server_ServerStatus_StartTime,
@@ -46,8 +40,8 @@ pub async fn read_server_facts(channel: &mut OpcUaChannel) -> Result<ServerFacts
         VariableId::Server_ServerCapabilities_OperationLimits_MaxNodesPerBrowse,
         VariableId::Server_ServerCapabilities_OperationLimits_MaxMonitoredItemsPerCall,
     ];
-    let response = read_attributes(channel, variables.map(NodeId::from), AttributeId::Value).await?;
-    let values = response.decode_values(variables.len()).map_err(|status| report_refusal("Read", status))?;
+    let ids = variables.map(NodeId::from);
+    let (values, _) = read_nodes(channel, &ids, AttributeId::Value, halve(NODES_PER_REQUEST), usize::MAX).await?;
     let values: Vec<String> = values.iter().map(|value| format_value(value)).collect();
 
     let namespaces: Vec<Option<String>> =
@@ -56,7 +50,8 @@ pub async fn read_server_facts(channel: &mut OpcUaChannel) -> Result<ServerFacts
     Ok(ServerFacts {
         run: ef_proto::keys::hash_bytes(values[..2].concat().as_bytes()),
         namespaces: namespaces.into_iter().map(|uri| uri.unwrap_or_default().replace(';', "%3B")).collect(),
-        nodes_per_request: limits.fold(NODES_PER_REQUEST, usize::min),
+        nodes_per_request: halve(limits.fold(NODES_PER_REQUEST, usize::min)),
+        references_per_node: halve(REFERENCES_PER_NODE),
     })
 }
 
@@ -82,7 +77,7 @@ fn parse_node_id(text: &str) -> Option<NodeId> {
     Some(NodeId { namespace: namespace.parse().ok()?, identifier: identifier.parse().ok()? })
 }
 
-pub async fn read_attributes(
+async fn read_attributes(
     channel: &mut OpcUaChannel,
     nodes: impl IntoIterator<Item = NodeId>,
     attribute: AttributeId,
@@ -96,9 +91,10 @@ pub async fn read_attributes(
     channel.exchange(request.into()).await
 }
 
-pub async fn probe_server(channel: &mut OpcUaChannel) -> Result<()> {
+/// Returns the server's time.
+pub async fn probe_server(channel: &mut OpcUaChannel) -> Result<i64> {
     let response = read_attributes(channel, [VariableId::Server_ServerStatus_State.into()], AttributeId::Value).await?;
-    response.decode_values(1).map(drop).map_err(|status| report_refusal("Read", status))
+    response.decode_values(1).map(|_| response.server_ms).map_err(|status| report_refusal("Read", status))
 }
 
 /// Reads the values of the first or all of the nodes at `positions`.
@@ -106,16 +102,29 @@ pub async fn read_values(
     channel: &mut OpcUaChannel,
     facts: &ServerFacts,
     nodes: &[MonitoredNode],
-    mut positions: &[usize],
+    positions: &[usize],
 ) -> Result<RereadValues> {
-    let mut reread = RereadValues { values: Vec::new(), server_ms: 0 };
-    let mut batch_size = facts.nodes_per_request;
+    let ids: Vec<NodeId> = positions.iter().map(|position| parse_address(&nodes[*position])).collect();
+    let (values, server_ms) =
+        read_nodes(channel, &ids, AttributeId::Value, facts.nodes_per_request, REREAD_BYTES).await?;
+    Ok(RereadValues { values: positions.iter().copied().zip(values).collect(), server_ms })
+}
+
+/// Reads an attribute of each node, or of the first nodes that have `bytes_max`. Also returns the server's time.
+pub async fn read_nodes(
+    channel: &mut OpcUaChannel,
+    mut ids: &[NodeId],
+    attribute: AttributeId,
+    mut batch_size: usize,
+    bytes_max: usize,
+) -> Result<(Vec<Bytes>, i64)> {
+    let mut all_values = Vec::new();
+    let mut server_ms = 0;
     let mut total_bytes = 0;
 
-    while !positions.is_empty() && total_bytes < REREAD_BYTES {
-        let (batch, rest) = positions.split_at(batch_size.min(positions.len()));
-        let addresses = batch.iter().map(|position| parse_address(&nodes[*position]));
-        let response = read_attributes(channel, addresses, AttributeId::Value).await?;
+    while !ids.is_empty() && total_bytes < bytes_max {
+        let (batch, rest) = ids.split_at(batch_size.min(ids.len()));
+        let response = read_attributes(channel, batch.iter().cloned(), attribute).await?;
         let values = match response.decode_values(batch.len()) {
             Ok(values) => values,
             Err(status) if !is_caused_by_values(status) => return Err(report_refusal("Read", status)),
@@ -127,118 +136,15 @@ pub async fn read_values(
         };
 
         total_bytes += values.iter().map(Bytes::len).sum::<usize>();
-        reread.values.extend(batch.iter().copied().zip(values));
-        reread.server_ms = response.server_ms;
-        positions = rest;
+        all_values.extend(values);
+        server_ms = response.server_ms;
+        ids = rest;
     }
-    Ok(reread)
+    Ok((all_values, server_ms))
 }
 
 fn is_caused_by_values(status: StatusCode) -> bool {
-    matches!(
-        status,
-        StatusCode::BadResponseTooLarge
-            | StatusCode::BadTcpMessageTooLarge
-            | StatusCode::BadEncodingLimitsExceeded
-            | StatusCode::BadEncodingError
-            | StatusCode::BadDecodingError
-            | StatusCode::BadTooManyOperations
-    )
-}
-
-/// Subscribes to the nodes of `subscription`, and fills in what the server has granted. Returns the server's time.
-pub async fn create_subscription(
-    channel: &mut OpcUaChannel,
-    facts: &ServerFacts,
-    options: &SubscriptionOptions,
-    subscription: &mut StoredSubscription,
-) -> Result<i64> {
-    let publishing_ms = options.sampling_ms.clamp(PUBLISHING_MS_MIN, PUBLISHING_MS_MAX);
-    let request = CreateSubscriptionRequest {
-        request_header: channel.create_header(),
-        requested_publishing_interval: publishing_ms as f64,
-        requested_lifetime_count: (options.lifetime_ms / publishing_ms) as u32,
-        requested_max_keep_alive_count: (KEEP_ALIVE_MS / publishing_ms) as u32,
-        max_notifications_per_publish: CHANGES_PER_MESSAGE,
-        publishing_enabled: true,
-        priority: 0,
-    };
-    let response = channel.exchange(request.into()).await?;
-    let granted: CreateSubscriptionResponse = response.decode("CreateSubscription")?;
-
-    let keep_alive_ms = granted.revised_publishing_interval * f64::from(granted.revised_max_keep_alive_count);
-    subscription.key = generate_random_number() / 4 + 1;
-    subscription.id = granted.subscription_id;
-    subscription.keep_alive_ms = limit_interval(keep_alive_ms).max(KEEP_ALIVE_MS);
-    subscription.queue_size = options.queue_size;
-
-    let mut positions: Vec<usize> = (0..subscription.nodes.len()).collect();
-    positions.retain(|position| subscription.nodes[*position].refusal.is_none());
-    for batch in positions.chunks(facts.nodes_per_request) {
-        let refused = monitor_nodes(channel, options, options.deadband, subscription, batch).await?;
-        // Only numbers can have a deadband.
-        if options.deadband > 0.0 && !refused.is_empty() {
-            monitor_nodes(channel, options, 0.0, subscription, &refused).await?;
-        }
-    }
-
-    subscription.latency_ms += 2 * limit_interval(granted.revised_publishing_interval);
-    Ok(response.server_ms)
-}
-
-/// Returns the positions of the refused nodes.
-async fn monitor_nodes(
-    channel: &mut OpcUaChannel,
-    options: &SubscriptionOptions,
-    deadband: f64,
-    subscription: &mut StoredSubscription,
-    positions: &[usize],
-) -> Result<Vec<usize>> {
-    let items = positions.iter().map(|position| MonitoredItemCreateRequest {
-        item_to_monitor: ReadValueId::new(parse_address(&subscription.nodes[*position]), AttributeId::Value),
-        monitoring_mode: MonitoringMode::Reporting,
-        requested_parameters: MonitoringParameters {
-            client_handle: subscription.key + *position as u32,
-            sampling_interval: options.sampling_ms as f64,
-            filter: create_filter(deadband),
-            queue_size: options.queue_size,
-            discard_oldest: true,
-        },
-    });
-    let request = CreateMonitoredItemsRequest {
-        request_header: channel.create_header(),
-        subscription_id: subscription.id,
-        timestamps_to_return: TimestampsToReturn::Both,
-        items_to_create: Some(items.collect()),
-    };
-    let response: CreateMonitoredItemsResponse = channel.call(request.into()).await?;
-
-    let mut refused = Vec::new();
-    for (position, result) in positions.iter().zip(expect_results(response.results, positions.len())?) {
-        subscription.nodes[*position].refusal = is_bad(result.status_code).then_some(result.status_code.bits());
-        if is_bad(result.status_code) {
-            refused.push(*position);
-        } else {
-            subscription.queue_size = subscription.queue_size.min(result.revised_queue_size);
-            subscription.latency_ms = subscription.latency_ms.max(limit_interval(result.revised_sampling_interval));
-        }
-    }
-    Ok(refused)
-}
-
-fn create_filter(deadband: f64) -> ExtensionObject {
-    if deadband == 0.0 {
-        return ExtensionObject::null();
-    }
-    ExtensionObject::new(DataChangeFilter {
-        trigger: DataChangeTrigger::StatusValue,
-        deadband_type: DeadbandType::Absolute as u32,
-        deadband_value: deadband,
-    })
-}
-
-fn limit_interval(interval_ms: f64) -> u64 {
-    interval_ms.clamp(0.0, INTERVAL_MS_MAX) as u64
+    is_too_large(status) || matches!(status, StatusCode::BadEncodingError | StatusCode::BadDecodingError)
 }
 
 pub fn expect_results<T>(results: Option<Vec<T>>, count: usize) -> Result<Vec<T>> {
@@ -246,25 +152,31 @@ pub fn expect_results<T>(results: Option<Vec<T>>, count: usize) -> Result<Vec<T>
     results.ok_or_else(|| connection_error("a response does not have one result for each node"))
 }
 
-/// Returns the available messages, or None if the server refuses.
-pub async fn transfer_subscription(channel: &mut OpcUaChannel, id: u32) -> Result<Option<Vec<u32>>> {
-    let request = TransferSubscriptionsRequest {
-        request_header: channel.create_header(),
-        subscription_ids: Some(vec![id]),
-        // They would repeat rows.
-        send_initial_values: false,
-    };
-    let response = channel.exchange(request.into()).await?;
-    let response = response.decode::<TransferSubscriptionsResponse>("TransferSubscriptions").ok();
+/// Returns the available messages of each subscription, or None if the server refuses one.
+pub async fn transfer_subscriptions(channel: &mut OpcUaChannel, ids: Vec<u32>) -> Result<Option<Vec<Vec<u32>>>> {
+    let mut available = Vec::new();
+    for id in ids {
+        let request = TransferSubscriptionsRequest {
+            request_header: channel.create_header(),
+            subscription_ids: Some(vec![id]),
+            // They would repeat rows.
+            send_initial_values: false,
+        };
+        let response = channel.exchange(request.into()).await?;
+        let response = response.decode::<TransferSubscriptionsResponse>("TransferSubscriptions").ok();
 
-    let result = response.and_then(|response| response.results?.pop()).filter(|result| !is_bad(result.status_code));
-    Ok(result.map(|result| result.available_sequence_numbers.unwrap_or_default()))
+        let result = response.and_then(|response| response.results?.pop());
+        let Some(result) = result.filter(|result| !is_bad(result.status_code)) else { return Ok(None) };
+        available.push(result.available_sequence_numbers.unwrap_or_default());
+    }
+    Ok(Some(available))
 }
 
-pub async fn request_message(channel: &mut OpcUaChannel, subscription_id: u32, acknowledged: Vec<u32>) -> Result<()> {
-    let acknowledgements = acknowledged
-        .into_iter()
-        .map(|sequence_number| SubscriptionAcknowledgement { subscription_id, sequence_number });
+pub async fn request_message(channel: &mut OpcUaChannel, acknowledged: Vec<MessageId>) -> Result<()> {
+    let acknowledgements = acknowledged.into_iter().map(|message| SubscriptionAcknowledgement {
+        subscription_id: message.subscription,
+        sequence_number: message.sequence,
+    });
     let request = PublishRequest {
         request_header: channel.create_header(),
         subscription_acknowledgements: Some(acknowledgements.collect()),
@@ -274,11 +186,13 @@ pub async fn request_message(channel: &mut OpcUaChannel, subscription_id: u32, a
 
 pub async fn republish_message(
     channel: &mut OpcUaChannel,
-    subscription_id: u32,
-    sequence: u32,
+    message: MessageId,
 ) -> Result<std::result::Result<ChangeMessage, StatusCode>> {
-    let request_header = channel.create_header();
-    let request = RepublishRequest { request_header, subscription_id, retransmit_sequence_number: sequence };
+    let request = RepublishRequest {
+        request_header: channel.create_header(),
+        subscription_id: message.subscription,
+        retransmit_sequence_number: message.sequence,
+    };
     Ok(channel.exchange(request.into()).await?.decode_republish())
 }
 

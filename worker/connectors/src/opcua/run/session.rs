@@ -3,19 +3,20 @@
 //! Small servers allow only a few sessions, and keep an abandoned one until its timeout. So a new connection first
 //! tries to reactivate the previous session. This also keeps the subscription at servers that cannot transfer it.
 
-use super::binary::is_bad;
+use super::binary::{is_bad, name_status};
 use super::channel::{ChannelSecurity, OpcUaChannel};
-use super::endpoint::{choose_endpoint, choose_password_login, confirm_endpoint, identify_protection};
+use super::discovery::{DiscoveredEndpoint, discover_endpoint};
+use super::endpoint::{choose_password_login, confirm_endpoint, identify_protection};
 use super::identity::{SessionCredentials, parse_leaf};
 use super::response::{MESSAGE_BYTES_MAX, ServiceResponse, connection_error};
 use super::stored::SessionTicket;
-use crate::error::{Error, ErrorContext, Result};
-use crate::opcua::options::OpcUaServerOptions;
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::opcua::options::{EndpointAddress, OpcUaServerOptions};
 use opcua_crypto::{SecurityPolicy, X509, create_signature_data, legacy_encrypt_secret, verify_signature_data};
 use opcua_types::{
     ActivateSessionRequest, ActivateSessionResponse, AnonymousIdentityToken, ApplicationDescription, ApplicationType,
-    CloseSessionRequest, CreateSessionRequest, CreateSessionResponse, EndpointDescription, ExtensionObject,
-    GetEndpointsRequest, GetEndpointsResponse, NodeId, SignatureData, UserNameIdentityToken, UserTokenType,
+    CloseSessionRequest, CreateSessionRequest, CreateSessionResponse, EndpointDescription, ExtensionObject, NodeId,
+    SignatureData, StatusCode, UserNameIdentityToken, UserTokenType,
 };
 
 const PRODUCT_URI: &str = "urn:edgeflow";
@@ -42,22 +43,9 @@ pub struct OpenedSession {
 struct SessionHandshake<'a> {
     request: SessionRequest<'a>,
     endpoint: EndpointDescription,
+    address: EndpointAddress,
     security: Option<ChannelSecurity>,
     channel: OpcUaChannel,
-}
-
-/// Returns the best endpoint with the configured security. Its address is ignored, because it is often unreachable.
-pub async fn discover_endpoint(options: &OpcUaServerOptions) -> Result<EndpointDescription> {
-    let mut channel = OpcUaChannel::open(&options.address, None).await?;
-    let request = GetEndpointsRequest {
-        request_header: channel.create_header(),
-        endpoint_url: options.address.url.as_str().into(),
-        ..Default::default()
-    };
-    let response: GetEndpointsResponse = channel.call(request.into()).await?;
-    channel.close().await;
-
-    choose_endpoint(&response.endpoints.unwrap_or_default(), options.security)
 }
 
 pub fn read_server_certificate(endpoint: &EndpointDescription) -> Result<X509> {
@@ -65,12 +53,14 @@ pub fn read_server_certificate(endpoint: &EndpointDescription) -> Result<X509> {
         .ok_or_else(|| connection_error("the server has no certificate with an RSA key of 2048 to 4096 bits"))
 }
 
+/// An error with the code `Denied` means that the server has refused the user or the password.
 pub async fn open_session(request: SessionRequest<'_>) -> Result<OpenedSession> {
-    let endpoint = discover_endpoint(request.options).await?;
+    let DiscoveredEndpoint { description: endpoint, address } =
+        discover_endpoint(request.options, Some(request.credentials)).await?;
     let security = verify_endpoint(&endpoint, request.credentials)?;
-    let opened = OpcUaChannel::open(&request.options.address, security.clone()).await;
+    let opened = OpcUaChannel::open(&address, security.clone()).await;
     let channel = opened.map_err(|error| suggest_approval(error, request.credentials))?;
-    let mut handshake = SessionHandshake { request, endpoint, security, channel };
+    let mut handshake = SessionHandshake { request, endpoint, address, security, channel };
 
     if let Some(ticket) = handshake.reactivate_session().await? {
         return Ok(OpenedSession { channel: handshake.channel, ticket, is_reactivated: true });
@@ -126,6 +116,11 @@ fn is_unique_token(token: &NodeId) -> bool {
     token.as_u32().is_none_or(|number| number > COUNTED_TOKEN_MAX)
 }
 
+/// Whether a later connection will try to reactivate this session.
+pub fn can_reactivate(ticket: &SessionTicket) -> bool {
+    ticket.token.parse::<NodeId>().is_ok_and(|token| is_unique_token(&token))
+}
+
 impl SessionHandshake<'_> {
     async fn reactivate_session(&mut self) -> Result<Option<SessionTicket>> {
         let Some(previous) = self.request.previous.filter(|ticket| ticket.scope == self.compute_scope()) else {
@@ -138,7 +133,7 @@ impl SessionHandshake<'_> {
             Ok(response) if !is_bad(response.status) => return self.issue_ticket(&response).map(Some),
             Ok(_) => self.channel.session_token = NodeId::null(),
             // Some servers close the connection instead of refusing an unknown session.
-            Err(_) => self.channel = OpcUaChannel::open(&self.request.options.address, self.security.clone()).await?,
+            Err(_) => self.channel = OpcUaChannel::open(&self.address, self.security.clone()).await?,
         }
         Ok(None)
     }
@@ -155,7 +150,7 @@ impl SessionHandshake<'_> {
                 application_type: ApplicationType::Client,
                 ..Default::default()
             },
-            endpoint_url: self.request.options.address.url.as_str().into(),
+            endpoint_url: self.address.url.as_str().into(),
             session_name: self.request.name.into(),
             client_nonce: nonce.clone(),
             client_certificate: client.map(|client| client.certificate.as_byte_string()).unwrap_or_default(),
@@ -180,6 +175,17 @@ impl SessionHandshake<'_> {
         }
 
         let response = self.activate_session(created.server_nonce.as_ref()).await?;
+        let is_refused = matches!(
+            response.status,
+            StatusCode::BadUserAccessDenied
+                | StatusCode::BadIdentityTokenRejected
+                | StatusCode::BadIdentityTokenInvalid
+        );
+        if is_refused && self.request.credentials.login.is_some() {
+            let status = name_status(response.status);
+            let message = format!("the login has failed with {status}; check 'username' and 'password'");
+            return Err(Error::new(ErrorCode::Denied, message));
+        }
         self.issue_ticket(&response)
     }
 

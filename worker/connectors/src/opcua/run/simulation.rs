@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 
 const STEP_MS: u64 = 100;
 const START_MS: i64 = 1_000_000_000;
-const SEEDS: u64 = 100;
+const SEEDS: u64 = 150;
 /// The probability that each node changes in a step.
 const CHANGE_RATES: [f64; NODES] = [0.9, 0.3, 0.004];
 
@@ -36,9 +36,13 @@ struct SimulatedSource {
 
 impl SimulatedSource {
     fn start(seed: u64, queue_size: usize) -> SimulatedSource {
+        SimulatedSource::start_with_parts(seed, queue_size, 1)
+    }
+
+    fn start_with_parts(seed: u64, queue_size: usize, parts: usize) -> SimulatedSource {
         let mut source = SimulatedSource {
             rng: SmallRng::seed_from_u64(seed),
-            server: ModelServer { now_ms: START_MS, queue_size, ..ModelServer::default() },
+            server: ModelServer { now_ms: START_MS, queue_size, parts, ..ModelServer::default() },
             machine: SubscriptionMachine::new(Default::default(), Default::default(), 0),
             file: StoredSubscription::default(),
             log: Vec::new(),
@@ -53,9 +57,10 @@ impl SimulatedSource {
 
     /// Makes the sequence numbers wrap soon.
     fn age_subscription(&mut self) {
-        let sequence = u32::MAX - self.rng.random_range(0..60);
-        self.server.subscription.as_mut().unwrap().next_sequence = sequence;
-        self.log.last_mut().unwrap().resume.next_sequence = sequence;
+        for (part, subscription) in self.server.subscriptions.iter_mut().enumerate() {
+            subscription.next_sequence = u32::MAX - self.rng.random_range(0..60);
+            self.log.last_mut().unwrap().resume.next_sequences[part] = subscription.next_sequence;
+        }
         self.crash();
     }
 
@@ -66,7 +71,7 @@ impl SimulatedSource {
     }
 
     fn crash(&mut self) {
-        self.machine = SubscriptionMachine::new(self.file.clone(), self.log.last().unwrap().resume, 0);
+        self.machine = SubscriptionMachine::new(self.file.clone(), self.log.last().unwrap().resume.clone(), 0);
         self.uptime_ms = 0;
         let steps = self.rng.random_range(0..40);
         self.disconnect(steps);
@@ -105,7 +110,7 @@ impl SimulatedSource {
                 return Some(Event::Subscribed { subscription: self.file.clone(), server_ms });
             }
             Action::Transfer => return Some(Event::Transferred(self.server.list_available())),
-            Action::Republish(sequence) => return Some(Event::Republished(self.server.republish(sequence))),
+            Action::Republish(message) => return Some(Event::Republished(self.server.republish(message))),
             Action::Reread(nodes) => {
                 let values = nodes.into_iter().map(|node| (node, encode_counter(self.server.counters[node]))).collect();
                 return Some(Event::Reread(RereadValues { values, server_ms }));
@@ -157,13 +162,14 @@ impl SimulatedSource {
     }
 
     fn damage_server(&mut self) {
-        let Some(subscription) = &mut self.server.subscription else { return };
+        let part = self.rng.random_range(0..self.server.parts);
+        let Some(subscription) = self.server.subscriptions.get_mut(part) else { return };
         match self.rng.random_range(0..6) {
             0 => subscription.is_silent = true,
-            1 => self.server.subscription = None,
+            1 => self.server.subscriptions.clear(),
             2 => {
                 self.server.run += 1;
-                self.server.subscription = None;
+                self.server.subscriptions.clear();
                 self.disconnect(20);
             }
             3 => self.disconnect(OUTAGE_MS / STEP_MS + 10),
@@ -176,7 +182,9 @@ impl SimulatedSource {
 
     fn settle(&mut self) {
         self.fault_rate = 0.0;
-        (0..self.offline_steps.unwrap_or(0) + 150).for_each(|_| self.advance_time());
+        // A silent part beside working ones is noticed only after the time of an outage.
+        let steps = if self.server.parts > 1 { 150 + 2 * OUTAGE_MS / STEP_MS } else { 150 };
+        (0..self.offline_steps.unwrap_or(0) + steps).for_each(|_| self.advance_time());
     }
 
     /// The time of each row of a node, and its counter or bad status.
@@ -235,7 +243,7 @@ impl SimulatedSource {
 #[test]
 fn every_change_is_logged_once_across_crashes_and_wrapping_numbers() {
     for seed in 0..SEEDS {
-        let mut source = SimulatedSource::start(seed, 10_000);
+        let mut source = SimulatedSource::start_with_parts(seed, 10_000, 1 + seed as usize % NODES);
         source.age_subscription();
         source.run_with_faults(600);
         source.settle();
@@ -248,7 +256,8 @@ fn every_change_is_logged_once_across_crashes_and_wrapping_numbers() {
             );
         }
         assert_eq!(source.list_gaps(), [], "seed {seed}");
-        assert_eq!(source.server.list_available(), Some(Vec::new()), "seed {seed}: all messages are acknowledged");
+        let available = source.server.list_available().unwrap().concat();
+        assert!(available.is_empty(), "seed {seed}: all messages are acknowledged");
         source.assert_no_row_is_late(seed);
     }
 }
@@ -257,7 +266,8 @@ fn every_change_is_logged_once_across_crashes_and_wrapping_numbers() {
 fn every_loss_is_reported_and_ends_the_last_value() {
     let mut causes = Vec::new();
     for seed in 0..SEEDS {
-        let mut source = SimulatedSource::start(seed, [5, 10_000][seed as usize % 2]);
+        let mut source =
+            SimulatedSource::start_with_parts(seed, [5, 10_000][seed as usize % 2], 1 + seed as usize % NODES);
         source.age_subscription();
         for _ in 0..8 {
             source.run_with_faults(120);
@@ -326,9 +336,9 @@ fn changes_of_another_subscription_are_never_rows() {
     let mut source = SimulatedSource::start(1, 10);
     source.server.counters[0] = 7;
     source.server.subscribe();
-    source.server.subscription.as_mut().unwrap().next_sequence = 2;
+    source.server.subscriptions[0].next_sequence = 2;
     let mut published = source.server.publish().unwrap().unwrap();
-    assert_eq!(source.machine.step(Event::Published(Ok(published.clone())), 0).requests, [Action::Delete(2)]);
+    assert_eq!(source.machine.step(Event::Published(Ok(published.clone())), 0).requests, [Action::Delete(20)]);
 
     published.subscription = source.file.id;
     source.handle_event(Event::Published(Ok(published)));
@@ -344,4 +354,14 @@ fn recovery_that_always_breaks_the_connection_is_abandoned() {
         output.requests == [Action::Subscribe] && output.records[0].gaps.is_some()
     });
     assert!(subscribes);
+}
+
+#[test]
+fn interrupted_addition_of_nodes_replaces_the_subscription() {
+    let mut source = SimulatedSource::start(1, 10);
+    source.file.is_being_extended = true;
+    source.crash();
+    source.settle();
+
+    assert_eq!((source.list_gaps(), source.server.created), (vec![GapCause::SelectionChanged], 2));
 }

@@ -12,12 +12,18 @@ pub const SUBSCRIPTION_FILE: &str = "subscription.json";
 pub const SESSION_FILE: &str = "session.json";
 const VERSION: u32 = 1;
 
-/// A subscription at the server. It is valid if the last record of the log has its key.
+/// A table's subscription. It is valid if the last record of the log has its key.
+///
+/// A server may limit the items of one subscription, so it can consist of several *parts*: subscriptions at the server,
+/// each with its own id and sequence numbers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StoredSubscription {
     /// The handle of the first node; the others follow. It is random, so that no other subscription's changes match.
     pub key: u32,
+    /// The id of the first part, and those of the others.
     pub id: u32,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_ids: Vec<u32>,
     /// Identifies one run of the server. After a restart, the id may belong to another client.
     pub server: u64,
     /// The fingerprint of the options.
@@ -27,12 +33,29 @@ pub struct StoredSubscription {
     pub latency_ms: u64,
     /// The smallest queue that the server has granted.
     pub queue_size: u32,
+    /// The shortest lifetime that the server has granted. None: an earlier release has subscribed.
+    #[serde(default)]
+    pub lifetime_ms: Option<u64>,
     pub nodes: Vec<MonitoredNode>,
     /// The entries of `'browse'` without a match.
     pub unmatched: Vec<String>,
     /// The number of variables that were found, and the most that these options have ever found.
     pub found: usize,
     pub found_max: usize,
+    /// Nodes were being added, so the server may have items that `nodes` does not show.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_being_extended: bool,
+}
+
+impl StoredSubscription {
+    /// The id of each part.
+    pub fn list_ids(&self) -> Vec<u32> {
+        [&[self.id][..], &self.other_ids].concat()
+    }
+
+    pub fn count_parts(&self) -> usize {
+        1 + self.other_ids.len()
+    }
 }
 
 /// A node that the table selects.
@@ -47,6 +70,9 @@ pub struct MonitoredNode {
     /// The status with which the server has refused the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<u32>,
+    /// The server's time at which the node was added to a running subscription. No row of it is older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub added_ms: Option<i64>,
 }
 
 /// What a client needs, besides its key and login, to activate its session on a new connection.

@@ -5,6 +5,9 @@
 //! or a lost connection, the subscription is transferred to the present session, and the messages from the logged
 //! sequence number on are republished. If the server no longer has them or the subscription, there is a gap.
 //!
+//! Each part of the subscription numbers its own messages. The parts share the requests for messages, the gaps and their
+//! end: if one is lost, all are replaced.
+//!
 //! The driver makes the records of a step durable, and then sends its requests. It waits for the response to at most
 //! one of them, which is the next event unless the connection fails.
 
@@ -25,6 +28,8 @@ const MISSED_KEEP_ALIVES: u64 = 2;
 const PROBES_MAX: u32 = 2;
 /// A server may close the connection at every transfer, or at one message that it cannot encode.
 const RECOVERIES_MAX: u32 = 10;
+/// Parts take turns. One that has missed this many, for longer than an outage, has stopped publishing.
+const MISSED_TURNS_MAX: u64 = 10;
 
 #[derive(Debug)]
 pub enum Event {
@@ -39,15 +44,20 @@ pub enum Event {
         subscription: StoredSubscription,
         server_ms: i64,
     },
-    /// Has the available messages. None: the server has refused.
-    Transferred(Option<Vec<u32>>),
+    /// Has the available messages of each part. None: the server has refused.
+    Transferred(Option<Vec<Vec<u32>>>),
     Published(Result<PublishedMessage, StatusCode>),
     Republished(Result<ChangeMessage, StatusCode>),
     Reread(RereadValues),
     /// The server has responded to a probe, and not to Publish before it.
     Probed,
-    /// The server now has nodes that were missing.
-    NodesAppeared,
+    /// The driver is about to add nodes that were missing or refused, and has stored that.
+    Extending,
+    /// It has added those that the server accepts, and has stored the subscription.
+    Extended {
+        subscription: StoredSubscription,
+        server_ms: i64,
+    },
     Tick,
 }
 
@@ -63,8 +73,8 @@ pub enum Action {
     Subscribe,
     Transfer,
     /// Sends a request that acknowledges these messages, and does not wait for the response.
-    Publish(Vec<u32>),
-    Republish(u32),
+    Publish(Vec<MessageId>),
+    Republish(MessageId),
     /// Reads the current values of the first or all of these nodes.
     Reread(Vec<usize>),
     Probe,
@@ -74,6 +84,13 @@ pub enum Action {
     Reconnect(StatusCode),
     /// Closes the session, deletes its subscriptions, and connects again.
     ReplaceSession,
+}
+
+/// A message, by the id of its part and its number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MessageId {
+    pub subscription: u32,
+    pub sequence: u32,
 }
 
 /// The current values of nodes.
@@ -87,18 +104,33 @@ pub struct RereadValues {
 #[derive(Default)]
 struct ConnectionState {
     is_same_session: bool,
-    has_published: bool,
+    /// By part.
+    parts: Vec<PartProgress>,
+    /// The part whose messages are being fetched.
+    part: usize,
+    /// The number of messages on this connection.
+    messages: u64,
     pending_requests: usize,
     /// By how many requests the server's limit is below `PUBLISH_REQUESTS`.
     excess_requests: usize,
-    acknowledgements: Vec<u32>,
-    available: Vec<u32>,
+    acknowledgements: Vec<MessageId>,
     /// A response that waits until the messages before it are republished.
     held: Option<PublishedMessage>,
     /// Values that wait until the subscription has caught up with them, because it may still have older changes.
     reread: Option<RereadValues>,
     quiet_since_ms: u64,
     probes: u32,
+}
+
+/// What one part has sent on a connection.
+#[derive(Clone, Default)]
+struct PartProgress {
+    available: Vec<u32>,
+    has_published: bool,
+    /// The time of its last message, and the connection's number of messages then.
+    last_turn: (u64, u64),
+    /// It has delivered all changes from before the reread.
+    has_passed_reread: bool,
 }
 
 /// Decides what a source requests from its server, and what it logs.
@@ -127,7 +159,7 @@ impl SubscriptionMachine {
         }
 
         SubscriptionMachine {
-            timeline: NodeTimeline::new(&subscription.nodes, resume),
+            timeline: NodeTimeline::new(&subscription, resume),
             subscription,
             options,
             initial_gap: is_file_missing.then_some(GapCause::SubscriptionLost),
@@ -157,7 +189,7 @@ impl SubscriptionMachine {
     }
 
     pub fn is_receiving(&self) -> bool {
-        self.connection.has_published
+        self.connection.messages > 0
     }
 
     pub fn step(&mut self, event: Event, now_ms: u64) -> StepOutput {
@@ -169,12 +201,13 @@ impl SubscriptionMachine {
             Event::Connected { server, is_same_session } => self.on_connected(server, is_same_session),
             Event::Disconnected => self.forget_connection(),
             Event::Subscribed { subscription, server_ms } => self.on_subscribed(subscription, server_ms, now_ms),
-            Event::Transferred(available) => self.on_transferred(available),
+            Event::Transferred(available) => self.on_transferred(available, now_ms),
             Event::Published(response) => self.on_publish_response(response, now_ms),
             Event::Republished(response) => self.on_republished(response),
-            Event::Reread(values) => self.connection.reread = Some(values),
+            Event::Reread(values) => self.on_reread(values),
             Event::Probed => self.on_probed(),
-            Event::NodesAppeared => self.replace_subscription(GapCause::SelectionChanged),
+            Event::Extending => self.subscription.is_being_extended = true,
+            Event::Extended { subscription, server_ms } => self.on_extended(subscription, server_ms, now_ms),
             Event::Tick if self.is_connected => self.check_silence(now_ms),
             Event::Tick => self.check_outage(now_ms),
         }
@@ -194,15 +227,20 @@ impl SubscriptionMachine {
     }
 
     fn on_subscribed(&mut self, subscription: StoredSubscription, server_ms: i64, now_ms: u64) {
-        let previous = self.timeline.resume;
-        let resume =
-            ResumePoint { subscription_key: subscription.key, next_sequence: 1, needs_reread: false, ..previous };
-        self.timeline = NodeTimeline::new(&subscription.nodes, resume);
+        let resume = ResumePoint {
+            subscription_key: subscription.key,
+            next_sequences: Vec::new(),
+            needs_reread: false,
+            ..self.timeline.resume
+        };
+        self.timeline = NodeTimeline::new(&subscription, resume);
         if let Some(cause) = self.initial_gap.take() {
             self.timeline.add_gap(cause);
         }
         self.timeline.begin_subscription(&subscription.nodes, server_ms);
         self.subscription = subscription;
+        self.connection.parts.clear();
+        self.track_parts(now_ms);
         self.recoveries = 0;
         self.last_message_ms = now_ms;
 
@@ -210,8 +248,23 @@ impl SubscriptionMachine {
         self.request_messages();
     }
 
-    fn on_transferred(&mut self, available: Option<Vec<u32>>) {
-        if self.subscription.options != self.options {
+    fn on_extended(&mut self, subscription: StoredSubscription, server_ms: i64, now_ms: u64) {
+        self.timeline.extend_subscription(&subscription, server_ms);
+        self.subscription = subscription;
+        self.track_parts(now_ms);
+        if self.timeline.has_readings() {
+            self.log_record();
+        }
+    }
+
+    fn track_parts(&mut self, now_ms: u64) {
+        let progress = PartProgress { last_turn: (now_ms, self.connection.messages), ..PartProgress::default() };
+        self.connection.parts.resize(self.subscription.count_parts(), progress);
+    }
+
+    fn on_transferred(&mut self, available: Option<Vec<Vec<u32>>>, now_ms: u64) {
+        // Adding nodes a second time would repeat each of their changes.
+        if self.subscription.options != self.options || self.subscription.is_being_extended {
             return self.replace_subscription(GapCause::SelectionChanged);
         }
         if available.is_none() && !self.connection.is_same_session {
@@ -219,15 +272,26 @@ impl SubscriptionMachine {
             return self.output.requests.push(Action::Subscribe);
         }
 
-        self.connection.available = available.unwrap_or_default();
-        self.output.requests.push(Action::Republish(self.next_sequence()));
+        self.track_parts(now_ms);
+        for (part, available) in self.connection.parts.iter_mut().zip(available.unwrap_or_default()) {
+            part.available = available;
+        }
+        self.connection.part = 0;
+        self.fetch_next_message();
+    }
+
+    fn on_reread(&mut self, values: RereadValues) {
+        self.connection.reread = Some(values);
+        self.connection.parts.iter_mut().for_each(|part| part.has_passed_reread = false);
     }
 
     fn on_publish_response(&mut self, response: Result<PublishedMessage, StatusCode>, now_ms: u64) {
         self.connection.pending_requests = self.connection.pending_requests.saturating_sub(1);
         match response {
-            Ok(published) if published.subscription == self.subscription.id => self.on_published(published, now_ms),
-            Ok(published) => self.output.requests.push(Action::Delete(published.subscription)),
+            Ok(published) => match self.subscription.list_ids().iter().position(|id| *id == published.subscription) {
+                Some(part) => self.on_published(part, published, now_ms),
+                None => self.output.requests.push(Action::Delete(published.subscription)),
+            },
             Err(StatusCode::BadNoSubscription) => self.replace_subscription(GapCause::SubscriptionLost),
             Err(StatusCode::BadTooManyPublishRequests) => {
                 self.connection.excess_requests = (self.connection.excess_requests + 1).min(PUBLISH_REQUESTS - 1);
@@ -238,7 +302,8 @@ impl SubscriptionMachine {
         }
     }
 
-    fn on_published(&mut self, mut published: PublishedMessage, now_ms: u64) {
+    fn on_published(&mut self, part: usize, mut published: PublishedMessage, now_ms: u64) {
+        self.connection.part = part;
         let message = &mut published.message;
         // Some servers put the last used number into a keep-alive.
         if message.is_keep_alive && increment_sequence(message.sequence) == self.next_sequence() {
@@ -246,25 +311,33 @@ impl SubscriptionMachine {
         }
         if self.measure_lead(message.sequence) < 0 {
             // A duplicate does not count against silence, so a server that restarts its numbers is noticed.
-            self.connection.acknowledgements.extend((!message.is_keep_alive).then_some(message.sequence));
+            if !message.is_keep_alive {
+                self.acknowledge(message.sequence);
+            }
             return self.request_messages();
         }
 
         if self.subscription.queue_size <= 1 && self.is_receiving() && self.is_overdue(self.last_message_ms, now_ms) {
             self.log_gap(GapCause::NoQueue);
         }
-        self.connection.available = std::mem::take(&mut published.available);
-        if !self.connection.has_published {
+        if !self.connection.parts[part].has_published {
             // The acknowledgements of these messages were lost with the last connection.
-            let mut logged = self.connection.available.clone();
-            logged.retain(|sequence| self.measure_lead(*sequence) < 0);
-            self.connection.acknowledgements.extend(logged);
+            for sequence in &published.available {
+                if self.measure_lead(*sequence) < 0 {
+                    self.acknowledge(*sequence);
+                }
+            }
         }
+
+        self.connection.messages += 1;
+        let progress = &mut self.connection.parts[part];
+        progress.available = std::mem::take(&mut published.available);
+        progress.has_published = true;
+        progress.last_turn = (now_ms, self.connection.messages);
 
         self.last_message_ms = now_ms;
         self.connection.quiet_since_ms = now_ms;
         self.connection.probes = 0;
-        self.connection.has_published = true;
         self.connection.held = Some(published);
         self.fetch_next_message();
     }
@@ -284,13 +357,18 @@ impl SubscriptionMachine {
 
     fn skip_unavailable_messages(&mut self) {
         let held = self.connection.held.as_ref().map(|held| held.message.sequence);
-        let known = self.connection.available.iter().copied().chain(held);
+        let known = self.connection.parts[self.connection.part].available.iter().copied().chain(held);
         let later = known.filter(|sequence| self.measure_lead(*sequence) > 0);
 
         if let Some(sequence) = later.min_by_key(|sequence| self.measure_lead(*sequence)) {
-            self.connection.acknowledgements.push(self.next_sequence());
-            self.timeline.resume.next_sequence = sequence;
+            self.acknowledge(self.next_sequence());
+            self.timeline.resume.next_sequences[self.connection.part] = sequence;
             self.log_gap(GapCause::MessageUnavailable);
+            return self.fetch_next_message();
+        }
+
+        if self.connection.part + 1 < self.connection.parts.len() {
+            self.connection.part += 1;
             return self.fetch_next_message();
         }
 
@@ -305,7 +383,8 @@ impl SubscriptionMachine {
     fn fetch_next_message(&mut self) {
         let next = self.next_sequence();
         let Some(published) = self.connection.held.take_if(|held| held.message.sequence == next) else {
-            return self.output.requests.push(Action::Republish(next));
+            let message = self.identify_message(next);
+            return self.output.requests.push(Action::Republish(message));
         };
         if !self.accept_message(published.message, !published.has_more) {
             return;
@@ -327,21 +406,33 @@ impl SubscriptionMachine {
 
         let ChangeMessage { sequence, is_keep_alive, response_ms, .. } = message;
         self.recoveries = 0;
-        self.timeline.add_message(message, is_complete);
+        let part = self.connection.part;
+        self.timeline.add_message(part, message, is_complete);
         if !is_keep_alive {
-            self.timeline.resume.next_sequence = increment_sequence(sequence);
-            self.connection.acknowledgements.push(sequence);
+            self.timeline.resume.next_sequences[part] = increment_sequence(sequence);
+            self.acknowledge(sequence);
         }
 
-        let latency_ms = self.subscription.latency_ms;
-        let is_settled = |reread: &mut RereadValues| is_complete && response_ms.abs_diff(reread.server_ms) > latency_ms;
-        if let Some(reread) = self.connection.reread.take_if(is_settled) {
+        let ConnectionState { parts, reread, .. } = &mut self.connection;
+        let is_after_reread =
+            |reread: &RereadValues| response_ms.abs_diff(reread.server_ms) > self.subscription.latency_ms;
+        parts[part].has_passed_reread |= is_complete && reread.as_ref().is_some_and(is_after_reread);
+        if let Some(reread) = reread.take_if(|_| is_complete && parts.iter().all(|part| part.has_passed_reread)) {
             self.timeline.add_reread_values(reread.values, response_ms);
         }
         if !is_keep_alive || self.timeline.has_readings() {
             self.log_record();
         }
         true
+    }
+
+    fn acknowledge(&mut self, sequence: u32) {
+        let message = self.identify_message(sequence);
+        self.connection.acknowledgements.push(message);
+    }
+
+    fn identify_message(&self, sequence: u32) -> MessageId {
+        MessageId { subscription: self.subscription.list_ids()[self.connection.part], sequence }
     }
 
     fn request_messages(&mut self) {
@@ -353,6 +444,16 @@ impl SubscriptionMachine {
 
     /// A probe distinguishes a dead link, which the subscription survives, from a dead subscription.
     fn check_silence(&mut self, now_ms: u64) {
+        let ConnectionState { parts, messages, .. } = &self.connection;
+        let is_left_out = |part: &PartProgress| {
+            let (time_ms, earlier_messages) = part.last_turn;
+            messages - earlier_messages > MISSED_TURNS_MAX * parts.len() as u64
+                && self.is_overdue(time_ms + OUTAGE_MS, now_ms)
+        };
+        if parts.iter().any(is_left_out) {
+            return self.replace_subscription(GapCause::Silence);
+        }
+
         self.request_messages();
         if self.is_overdue(self.connection.quiet_since_ms, now_ms) {
             self.output.requests.push(Action::Probe);
@@ -407,7 +508,7 @@ impl SubscriptionMachine {
     }
 
     fn next_sequence(&self) -> u32 {
-        self.timeline.resume.next_sequence
+        self.timeline.resume.next_sequences[self.connection.part]
     }
 
     /// How far a sequence number is ahead of the next one. Negative: it is logged already, or it is the unused 0.

@@ -123,7 +123,7 @@ fn status_names_start_with_their_severity() {
 #[test]
 fn browsing_refuses_too_many_nodes() {
     let patterns = parse_patterns("**").unwrap();
-    let facts = ServerFacts { run: 0, namespaces: Vec::new(), nodes_per_request: 1 };
+    let facts = ServerFacts { run: 0, namespaces: Vec::new(), nodes_per_request: 1, references_per_node: 1 };
     let mut search = PatternSearch::new(&patterns[0], &facts);
     let root = search.queue.pop_front().unwrap();
 
@@ -135,21 +135,38 @@ fn browsing_refuses_too_many_nodes() {
 }
 
 #[test]
-fn record_of_version_1_has_these_bytes() {
+fn wildcards_skip_only_objects_whose_id_and_name_are_both_standard() {
+    let patterns = parse_patterns("*/*").unwrap();
+    let facts = ServerFacts { run: 0, namespaces: Vec::new(), nodes_per_request: 1, references_per_node: 1 };
+    let mut search = PatternSearch::new(&patterns[0], &facts);
+    let root = search.queue.pop_front().unwrap();
+
+    for (number, (id_namespace, name_namespace, name)) in
+        (1u32..).zip([(0, 0, "Server"), (0, 1, "Press"), (1, 0, "Oven")])
+    {
+        let node_id = NodeId::new(id_namespace, number).into();
+        let browse_name = QualifiedName::new(name_namespace, name);
+        search.visit_child(&root, ReferenceDescription { node_id, browse_name, ..Default::default() }).unwrap();
+    }
+    assert_eq!(Vec::from_iter(search.queue.iter().map(|node| node.path.as_str())), ["Press", "Oven"]);
+}
+
+#[test]
+fn records_of_versions_1_and_2_have_these_bytes() {
     let header = b"\x01\x09\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\
                    \x01\x04\x07\0\0\0\x1b\0\0\0";
     let frame = b"\x28\xb5\x2f\xfd\x20\x1b\xd9\0\0";
     let reading = b"\0\0\0\0\x03\0\0\0i=1\x01\0\0\0A\x08\0\0\0\0\0\0\0\x01\x03\x2a";
     let resume = ResumePoint {
         subscription_key: 2,
-        next_sequence: 3,
+        next_sequences: vec![3],
         floor_ms: 4,
         complete_ms: 5,
         newest_ms: 6,
         needs_reread: true,
     };
-    let record = ReadingRecord {
-        resume,
+    let mut record = ReadingRecord {
+        resume: resume.clone(),
         gaps: Some((GapCause::Silence, 7)),
         readings: vec![NodeReading { node: 0, time_ms: 8, value: vec![0x01, 3, 42].into() }],
     };
@@ -158,10 +175,16 @@ fn record_of_version_1_has_these_bytes() {
 
     for bytes in [[&header[..], frame, reading].concat(), written] {
         let logged = LoggedReadings::parse(&bytes).unwrap();
-        assert_eq!((logged.received_ms, logged.resume, logged.gaps), (9, resume, record.gaps));
+        assert_eq!((logged.received_ms, &logged.resume, logged.gaps), (9, &resume, record.gaps));
         assert_eq!(logged.decompress(&mut Decompressor::default()).unwrap(), reading);
     }
     assert_eq!(format_value(LoggedReading::read(&mut BinaryReader::new(reading)).unwrap().value.bytes), "42");
+
+    record.resume.next_sequences.extend([10, 11]);
+    let with_parts = record.encode(&nodes, 9, &mut Compressor::default()).unwrap();
+    assert_eq!(with_parts[0], 2);
+    assert_eq!(with_parts[header.len() - 4..][..16], *b"\x02\0\0\0\x0a\0\0\0\x0b\0\0\0\x1b\0\0\0");
+    assert_eq!(LoggedReadings::parse(&with_parts).unwrap().resume, record.resume);
 }
 
 #[test]

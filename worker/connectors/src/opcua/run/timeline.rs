@@ -6,7 +6,7 @@
 use super::binary::encode_status;
 use super::record::{GapCause, NodeReading, ReadingRecord, ResumePoint};
 use super::response::ChangeMessage;
-use super::stored::MonitoredNode;
+use super::stored::{MonitoredNode, StoredSubscription};
 use bytes::Bytes;
 use opcua_types::StatusCode;
 
@@ -34,6 +34,8 @@ struct NodeHistory {
 pub struct NodeTimeline {
     pub resume: ResumePoint,
     nodes: Vec<NodeHistory>,
+    /// For each part of the subscription, the time up to which all of its changes have arrived.
+    parts_complete_ms: Vec<i64>,
     /// No row from before the crash is newer.
     restored_ms: i64,
     readings: Vec<NodeReading>,
@@ -41,13 +43,25 @@ pub struct NodeTimeline {
 }
 
 impl NodeTimeline {
-    pub fn new(nodes: &[MonitoredNode], resume: ResumePoint) -> NodeTimeline {
+    pub fn new(subscription: &StoredSubscription, resume: ResumePoint) -> NodeTimeline {
         let monitored = if resume.needs_reread { LastRow::Unknown } else { LastRow::Current };
-        let nodes = nodes.iter().map(|node| NodeHistory {
+        // A time beyond the log is from before the clock was set back.
+        let logged_ms = resume.newest_ms.max(resume.complete_ms);
+        let nodes = subscription.nodes.iter().map(|node| NodeHistory {
             last_row: if node.refusal.is_some() { LastRow::Refused } else { monitored },
-            floor_ms: resume.floor_ms,
+            floor_ms: node.added_ms.map_or(resume.floor_ms, |added_ms| added_ms.min(logged_ms).max(resume.floor_ms)),
         });
-        NodeTimeline { resume, nodes: nodes.collect(), restored_ms: resume.newest_ms, readings: Vec::new(), gaps: None }
+
+        let mut timeline = NodeTimeline {
+            nodes: nodes.collect(),
+            parts_complete_ms: Vec::new(),
+            restored_ms: resume.newest_ms,
+            resume,
+            readings: Vec::new(),
+            gaps: None,
+        };
+        timeline.add_parts(subscription);
+        timeline
     }
 
     /// Starts a new subscription. Its initial values may have timestamps that are days old, and get this time instead.
@@ -65,15 +79,47 @@ impl NodeTimeline {
         }
     }
 
+    /// Takes in the nodes and parts that were added to the subscription. The other nodes' rows continue.
+    pub fn extend_subscription(&mut self, subscription: &StoredSubscription, server_ms: i64) {
+        self.follow_clock(server_ms);
+        self.add_parts(subscription);
+
+        for (node, monitored) in subscription.nodes.iter().enumerate() {
+            let is_new = node == self.nodes.len();
+            if is_new {
+                self.nodes.push(NodeHistory { last_row: LastRow::Refused, floor_ms: server_ms });
+            }
+
+            let history = &mut self.nodes[node];
+            match monitored.refusal {
+                Some(status) if is_new => {
+                    self.add_reading(node, server_ms, encode_status(status.into()).into(), LastRow::Refused)
+                }
+                None if history.last_row == LastRow::Refused => {
+                    *history =
+                        NodeHistory { last_row: LastRow::Current, floor_ms: server_ms.max(history.floor_ms + 1) };
+                }
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    /// A part that the log does not know yet has not delivered its first message.
+    fn add_parts(&mut self, subscription: &StoredSubscription) {
+        self.resume.next_sequences.resize(subscription.count_parts(), 1);
+        self.parts_complete_ms.resize(subscription.count_parts(), self.resume.complete_ms);
+    }
+
     pub fn knows_handles(&self, message: &ChangeMessage) -> bool {
         message.changes.iter().all(|change| self.locate_handle(change.handle) < self.nodes.len())
     }
 
-    /// Adds a message whose handles are known. `is_complete`: no changes wait at the server.
-    pub fn add_message(&mut self, message: ChangeMessage, is_complete: bool) {
+    /// Adds a message whose handles are known. `is_complete`: no changes of this part wait at the server.
+    pub fn add_message(&mut self, part: usize, message: ChangeMessage, is_complete: bool) {
         self.follow_clock(message.response_ms);
         self.readings.reserve(message.changes.len());
 
+        let mut newest_change_ms = i64::MIN;
         for change in message.changes {
             let node = self.locate_handle(change.handle);
             let is_ahead = change.server_ms > message.response_ms + CLOCK_TOLERANCE_MS;
@@ -83,11 +129,19 @@ impl NodeTimeline {
                 self.end_value(node, encode_status(StatusCode::BadDataLost).into());
             }
             self.add_reading(node, time_ms, change.value, LastRow::Current);
+            newest_change_ms = newest_change_ms.max(time_ms);
         }
 
         if is_complete {
-            let known_ms = if message.is_keep_alive { message.response_ms } else { self.resume.newest_ms };
-            self.resume.complete_ms = self.resume.complete_ms.max(known_ms);
+            let known_ms = match self.parts_complete_ms.len() {
+                _ if message.is_keep_alive => message.response_ms,
+                1 => self.resume.newest_ms,
+                // The newest row may be of another part.
+                _ => newest_change_ms,
+            };
+            self.parts_complete_ms[part] = self.parts_complete_ms[part].max(known_ms);
+            let slowest_ms = self.parts_complete_ms.iter().copied().min().unwrap_or(known_ms);
+            self.resume.complete_ms = self.resume.complete_ms.max(slowest_ms);
         }
     }
 
@@ -130,7 +184,11 @@ impl NodeTimeline {
         // A server sends one node's queue after another's, which would make the later nodes' rows late.
         self.readings.sort_by_key(|reading| reading.time_ms);
         self.resume.needs_reread = !self.list_stale_nodes().is_empty();
-        ReadingRecord { resume: self.resume, gaps: self.gaps.take(), readings: std::mem::take(&mut self.readings) }
+        ReadingRecord {
+            resume: self.resume.clone(),
+            gaps: self.gaps.take(),
+            readings: std::mem::take(&mut self.readings),
+        }
     }
 
     fn locate_handle(&self, handle: u32) -> usize {
@@ -166,7 +224,12 @@ impl NodeTimeline {
         let ResumePoint { floor_ms, complete_ms, newest_ms, .. } = &mut self.resume;
         if (*newest_ms).max(*complete_ms) > server_ms + CLOCK_TOLERANCE_MS {
             let floors = self.nodes.iter_mut().map(|node| &mut node.floor_ms);
-            for time_ms in floors.chain([floor_ms, complete_ms, newest_ms, &mut self.restored_ms]) {
+            for time_ms in floors.chain(&mut self.parts_complete_ms).chain([
+                floor_ms,
+                complete_ms,
+                newest_ms,
+                &mut self.restored_ms,
+            ]) {
                 *time_ms = server_ms.min(*time_ms);
             }
         }

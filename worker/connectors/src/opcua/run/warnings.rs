@@ -1,8 +1,10 @@
 //! The wording of what the source reports in `efctl why` and in the job's events.
 
 use super::binary::name_status;
+use super::monitoring::is_lack_of_room;
 use super::record::GapCause;
 use super::stored::StoredSubscription;
+use crate::opcua::options::SubscriptionOptions;
 use ef_proto::rpc::InputWarning;
 
 /// How many missing nodes a message names.
@@ -49,12 +51,44 @@ pub fn list_missing_nodes(subscription: &StoredSubscription) -> Option<String> {
     (!missing.is_empty()).then(|| missing.join(", "))
 }
 
-pub fn describe_missing_nodes(list: &str) -> InputWarning {
-    create_warning(
-        "the OPC UA server does not deliver some nodes",
-        format!("namely {list}"),
-        "The others are read. `efctl sample` lists the server's nodes.",
-    )
+/// Whether the server has refused a node because it is full.
+pub fn lacks_room(subscription: &StoredSubscription) -> bool {
+    subscription.nodes.iter().any(|node| node.refusal.is_some_and(|status| is_lack_of_room(status.into())))
+}
+
+/// What the server does not grant to this subscription.
+pub fn list_warnings(subscription: &StoredSubscription, options: &SubscriptionOptions) -> Vec<InputWarning> {
+    let mut warnings = Vec::new();
+    if let Some(list) = list_missing_nodes(subscription) {
+        let remedy = if lacks_room(subscription) {
+            let granted = subscription.nodes.iter().filter(|node| node.refusal.is_none()).count();
+            &format!(
+                "The server has had room for {granted} monitored items, and the others are tried again. Raise its limit, \
+                 end other subscriptions, or select fewer nodes."
+            )
+        } else {
+            "The others are read, and these are tried again. `efctl sample` lists the server's nodes."
+        };
+        warnings.push(create_warning(
+            "the OPC UA server does not deliver some nodes",
+            format!("namely {list}"),
+            remedy,
+        ));
+    }
+
+    let mut add_reduction = |option: &str, granted: String| {
+        let subject = format!("the OPC UA server has reduced '{option}'");
+        let remedy = "A longer interruption causes a gap. Raise the server's limit, or lower the option.";
+        warnings.push(InputWarning { is_urgent: false, ..create_warning(&subject, format!("to {granted}"), remedy) });
+    };
+    if subscription.queue_size < options.queue_size {
+        add_reduction("queue.size", subscription.queue_size.to_string());
+    }
+    // The lifetime is rounded down to whole publishing intervals.
+    if let Some(lifetime_ms) = subscription.lifetime_ms.filter(|granted_ms| granted_ms + 1_000 < options.lifetime_ms) {
+        add_reduction("subscription.lifetime", format!("{} s", lifetime_ms / 1_000));
+    }
+    warnings
 }
 
 pub fn describe_clock_skew(lead_ms: i64) -> InputWarning {

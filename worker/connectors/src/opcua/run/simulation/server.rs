@@ -1,7 +1,8 @@
-//! A model of a server with one subscription (OPC UA part 4, section 5.13). Each node is a counter.
+//! A model of a server with the subscriptions of one table (OPC UA part 4, section 5.13). Each node is a counter.
 
 use crate::opcua::run::response::{ChangeMessage, PublishedMessage, ValueChange};
 use crate::opcua::run::stored::{MonitoredNode, StoredSubscription};
+use crate::opcua::run::subscription::MessageId;
 use bytes::Bytes;
 use opcua_types::StatusCode;
 use std::collections::VecDeque;
@@ -26,7 +27,10 @@ pub struct ModelServer {
     pub now_ms: i64,
     pub queue_size: usize,
     pub counters: [u32; NODES],
-    pub subscription: Option<ModelSubscription>,
+    /// The number of subscriptions over which the nodes are spread.
+    pub parts: usize,
+    pub subscriptions: Vec<ModelSubscription>,
+    pub turn: usize,
     pub waiting_requests: usize,
     pub created: u32,
 }
@@ -39,21 +43,24 @@ impl ModelServer {
     pub fn subscribe(&mut self) -> StoredSubscription {
         self.created += 1;
         let key = self.created * 1_000;
-        self.subscription = Some(ModelSubscription {
+        let ids = self.created * 10..self.created * 10 + self.parts as u32;
+        let create_part = |id| ModelSubscription {
             key,
-            id: self.created,
+            id,
             next_sequence: 1,
             is_silent: false,
             unacknowledged: Vec::new(),
             queues: Default::default(),
             published_ms: self.now_ms,
-        });
+        };
+        self.subscriptions = ids.clone().map(create_part).collect();
         // Initial values have the time of their last change, long ago.
         (0..NODES).for_each(|node| self.enqueue_value(node, 1));
 
         StoredSubscription {
             key,
-            id: self.created,
+            id: self.created * 10,
+            other_ids: ids.skip(1).collect(),
             server: self.run,
             keep_alive_ms: KEEP_ALIVE_MS,
             latency_ms: 300,
@@ -69,7 +76,7 @@ impl ModelServer {
     }
 
     fn enqueue_value(&mut self, node: usize, server_ms: i64) {
-        let Some(subscription) = &mut self.subscription else { return };
+        let Some(subscription) = self.subscriptions.get_mut(node % self.parts) else { return };
         let handle = subscription.key + node as u32;
         let queue = &mut subscription.queues[node];
         queue.push_back(ValueChange {
@@ -85,35 +92,43 @@ impl ModelServer {
         }
     }
 
-    pub fn list_available(&self) -> Option<Vec<u32>> {
-        Some(self.subscription.as_ref()?.unacknowledged.iter().map(|message| message.sequence).collect())
+    pub fn list_available(&self) -> Option<Vec<Vec<u32>>> {
+        (!self.subscriptions.is_empty())
+            .then(|| self.subscriptions.iter().map(ModelSubscription::list_available).collect())
     }
 
-    pub fn accept_request(&mut self, acknowledged: &[u32]) {
+    pub fn accept_request(&mut self, acknowledged: &[MessageId]) {
         self.waiting_requests += 1;
-        if let Some(subscription) = &mut self.subscription {
-            subscription.unacknowledged.retain(|message| !acknowledged.contains(&message.sequence));
+        for ModelSubscription { id, unacknowledged, .. } in &mut self.subscriptions {
+            unacknowledged
+                .retain(|message| !acknowledged.contains(&MessageId { subscription: *id, sequence: message.sequence }));
         }
     }
 
-    pub fn republish(&self, sequence: u32) -> Result<ChangeMessage, StatusCode> {
-        let subscription = self.subscription.as_ref().ok_or(StatusCode::BadSubscriptionIdInvalid)?;
-        let found = subscription.unacknowledged.iter().find(|message| message.sequence == sequence);
+    pub fn republish(&self, wanted: MessageId) -> Result<ChangeMessage, StatusCode> {
+        let subscription = self.subscriptions.iter().find(|subscription| subscription.id == wanted.subscription);
+        let subscription = subscription.ok_or(StatusCode::BadSubscriptionIdInvalid)?;
+        let found = subscription.unacknowledged.iter().find(|message| message.sequence == wanted.sequence);
         Ok(ChangeMessage { response_ms: self.now_ms, ..found.ok_or(StatusCode::BadMessageNotAvailable)?.clone() })
     }
 
-    /// Responds to one waiting request, if there is a reason.
+    /// Responds to one waiting request, if there is a reason. The subscriptions take turns.
     pub fn publish(&mut self) -> Option<Result<PublishedMessage, StatusCode>> {
         let remaining_requests = self.waiting_requests.checked_sub(1)?;
-        let available = self.list_available().unwrap_or_default();
-        let response = match &mut self.subscription {
-            Some(subscription) => Ok(PublishedMessage {
-                message: subscription.create_message(self.now_ms)?,
-                subscription: subscription.id,
-                available,
-                has_more: subscription.queues.iter().any(|queue| !queue.is_empty()),
-            }),
-            None => Err(StatusCode::BadNoSubscription),
+        let response = if self.subscriptions.is_empty() {
+            Err(StatusCode::BadNoSubscription)
+        } else {
+            Ok((0..self.parts).find_map(|_| {
+                self.turn += 1;
+                let subscription = &mut self.subscriptions[self.turn % self.parts];
+                let available = subscription.list_available();
+                Some(PublishedMessage {
+                    message: subscription.create_message(self.now_ms)?,
+                    subscription: subscription.id,
+                    available,
+                    has_more: subscription.queues.iter().any(|queue| !queue.is_empty()),
+                })
+            })?)
         };
 
         self.waiting_requests = remaining_requests;
@@ -122,6 +137,10 @@ impl ModelServer {
 }
 
 impl ModelSubscription {
+    fn list_available(&self) -> Vec<u32> {
+        self.unacknowledged.iter().map(|message| message.sequence).collect()
+    }
+
     fn create_message(&mut self, now_ms: i64) -> Option<ChangeMessage> {
         let is_keep_alive = self.queues.iter().all(VecDeque::is_empty);
         if self.is_silent || is_keep_alive && now_ms.abs_diff(self.published_ms) < KEEP_ALIVE_MS {
