@@ -390,6 +390,9 @@ export interface Losses {
   said: string[];
   others: Record<string, number>;
   model_warnings: string[];
+  first_bad_row: string;
+  first_bad_field: string;
+  counted_since_ms: number;
 }
 
 export interface ModelChange {
