@@ -285,12 +285,14 @@ impl MqttSessionSlot {
         let position = self.position();
         self.next = damage.to;
 
-        let warning = damage.to_warning("the ingest log");
-        tracing::warn!("{}: {}, {}. {}", self.name, warning.subject, warning.detail, warning.remedy);
+        let mut warning = damage.to_warning("the ingest log");
         if damage.to > position {
             self.ingest.shared.lost.fetch_add(damage.to - position, Ordering::Relaxed);
-            self.damage_warning = Some(warning);
+            self.damage_warning = Some(warning.clone());
+        } else {
+            warning.detail.push_str("; they had been read, so only their deduplication keys are missing");
         }
+        tracing::warn!("{}: {}, {}. {}", self.name, warning.subject, warning.detail, warning.remedy);
         Ok(())
     }
 

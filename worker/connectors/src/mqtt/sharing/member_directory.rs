@@ -3,7 +3,7 @@
 //! It holds a log without records, by whose id a savepoint finds the directory, and the file `membership`: a [`Membership`] as
 //! JSON.
 
-use crate::error::{ErrorContext, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::journal::segment::{SegmentHead, first_of, name_of};
 use crate::journal::{JournalDirectory, JournalStorage};
 use serde::de::DeserializeOwned;
@@ -13,6 +13,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 const FILE: &str = "membership";
+/// The extension of a file's second copy.
+const MIRROR: &str = "mirror";
 
 /// A job's part in a shared session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -46,19 +48,28 @@ pub fn draw_random_id() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-/// None: the file does not exist.
+/// Reads a file of [`write_json`], or its mirror if it is damaged. None: the file does not exist.
 pub fn read_json<T: DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>> {
-    match std::fs::read(directory.join(name)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        bytes => serde_json::from_slice(&bytes.unavailable(|| describe_log(directory))?)
-            .corrupt(|| format!("{}, file `{name}`", describe_log(directory))),
-    }
+    let path = directory.join(name);
+    let bytes = match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        bytes => bytes.unavailable(|| describe_log(directory))?,
+    };
+
+    let decode = |bytes: &[u8]| serde_json::from_slice(ef_store::verify_checksum(bytes)?).ok();
+    decode(&bytes).or_else(|| decode(&std::fs::read(path.with_extension(MIRROR)).ok()?)).ok_or_else(|| {
+        Error::corrupt(format!("{}: file `{name}` is damaged; copy it from a backup", describe_log(directory)))
+    })
 }
 
+/// Writes the file twice, because a job cannot find its messages in the shared log without it.
 pub fn write_json(directory: &Path, name: &str, value: &impl Serialize) -> Result<()> {
-    let bytes = serde_json::to_vec(value).internal(|| describe_log(directory))?;
+    let bytes = ef_store::append_checksum(serde_json::to_vec(value).internal(|| describe_log(directory))?);
     let path = directory.join(name);
-    ef_store::replace_file(&path, &path.with_extension("new"), &bytes).unavailable(|| describe_log(directory))
+    for copy in [&path.with_extension(MIRROR), &path] {
+        ef_store::replace_file(copy, &path.with_extension("new"), &bytes).unavailable(|| describe_log(directory))?;
+    }
+    Ok(())
 }
 
 /// Creates and locks a log that has an id, but no records.
@@ -103,4 +114,26 @@ pub fn try_lock_log(directory: &Path) -> Result<Option<JournalDirectory>> {
 
 pub fn describe_log(directory: &Path) -> String {
     format!("ingest log `{}`", directory.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_file_is_read_from_its_mirror() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let directory = directory.path();
+        write_json(directory, FILE, &[7, 1234]).expect("writable");
+        let damage = |path: &Path| {
+            let mut bytes = std::fs::read(path).expect("it exists");
+            bytes[1] ^= 1;
+            std::fs::write(path, bytes).expect("writable");
+        };
+
+        damage(&directory.join(FILE));
+        assert_eq!(read_json(directory, FILE), Ok(Some([7, 1234])));
+        damage(&directory.join(FILE).with_extension(MIRROR));
+        assert!(read_json::<[u64; 2]>(directory, FILE).is_err());
+    }
 }
