@@ -7,7 +7,7 @@ use ef_tests::servers::ports;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::{EfctlRun, RunningEfctl};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use tempfile::TempDir;
 
 const CHECKPOINTED: Range<u64> = 0..5;
@@ -175,51 +175,4 @@ fn damaged_header_costs_nothing_and_other_damage_is_counted_and_kept_aside() {
         assert_eq!(job.recover_from(|_| Damage::FlipBit { at: bytes / 2, bit: 3 }.apply(&file)).lost, 1);
         assert_eq!(job.list_log_files().iter().filter(|path| has_extension(path, "damaged")).count(), 1);
     }
-}
-
-fn run_webhook(work: &Path, address: &str, options: &str, args: &[&str]) -> RunningEfctl {
-    let sql = format!(
-        "SET 'execution.checkpointing.interval' = '100 ms';
-         CREATE TABLE t (n BIGINT) WITH ('connector' = 'http', 'listen' = '{address}', 'format' = 'json' {options});
-         CREATE TABLE kept (n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'kept', 'format' = 'json');
-         INSERT INTO kept SELECT * FROM t"
-    );
-    EfctlRun::sql(work, &sql).args(&["--summary-json", "summary.json"]).args(args).start().expect("efctl starts")
-}
-
-#[test]
-fn webhook_without_a_state_directory_is_refused() {
-    let work = tempfile::tempdir().expect("a temporary directory");
-    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
-
-    let refused = run_webhook(work.path(), &address, "", &[]).wait().expect("it ends");
-    assert!(refused.code == Some(1) && refused.stderr.contains("start it with --state-dir"), "{refused:?}");
-}
-
-#[test]
-fn webhook_leaves_its_log_behind_only_after_a_stop_or_with_consent() {
-    let work = tempfile::tempdir().expect("a temporary directory");
-    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
-    let start = |options| run_webhook(work.path(), &address, options, &["--state-dir", "state"]);
-    let move_to_new_worker =
-        || std::fs::remove_dir_all(work.path().join("state/.edgeflow-durable")).expect("it exists");
-    let deliver = |mut running: RunningEfctl, n| {
-        let post = || ef_tests::web::ask(&address, "POST", "/", &[], &format_message(n));
-        running.until(|| post().is_ok_and(|response| response.status == 204)).expect("it listens");
-        let is_kept = || parse_numbers(&ef_tests::rows::directory(&work.path().join("kept"))).contains(&n);
-        running.until(is_kept).expect("a checkpoint completes");
-        assert!(is_kept(), "{}", running.logged());
-        running
-    };
-
-    stop_job(deliver(start(""), 1), work.path());
-    move_to_new_worker();
-    drop(deliver(start(""), 2));
-
-    move_to_new_worker();
-    let refused = start("").wait().expect("it ends");
-    assert!(refused.code == Some(1) && refused.stderr.contains("ingest log is not on this worker"), "{refused:?}");
-
-    let (_, summary) = stop_job(deliver(start(", 'ingest.log.on-gap' = 'continue'"), 3), work.path());
-    assert_eq!(summary["lost_messages"], 1, "{summary}");
 }

@@ -6,5 +6,6 @@ mod line_protocol;
 mod memory;
 mod polling;
 mod webhook;
+mod webhook_logs;
 
 pub use job::{assert_rows, await_rows, stop_job};

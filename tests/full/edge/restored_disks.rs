@@ -66,7 +66,8 @@ fn restore_gateway(station: &mut PumpStation) {
 fn check_restore(query: &str) {
     let mut station = PumpStation::start();
     let table = "CREATE TABLE lines (seq BIGINT, pump INT, ts TIMESTAMP(3), now AS PROCTIME(), WATERMARK FOR ts AS ts)
-        WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '50 ms', 'tier' = 'gateway');
+        WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '50 ms', 'tier' = 'gateway',
+          'site.key' = 'pump');
         CREATE TABLE history (seq BIGINT, ts TIMESTAMP(3), n BIGINT)
         WITH ('connector' = 'filesystem', 'path' = 'history', 'format' = 'json', 'tier' = 'cloud');";
     station.submit(&format!("SET 'execution.checkpointing.interval' = '300 ms'; {table} INSERT INTO history {query};"));

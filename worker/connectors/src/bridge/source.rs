@@ -179,11 +179,10 @@ impl BridgeSource {
         clock: ProcessingClock,
     ) -> Result<BridgeSource> {
         if !options.listen.is_empty() && context.is_last() {
-            return Err(Error::invalid(format!(
-                "table \"{}\": sites delete the rows that this job has checkpointed, but its checkpoints end with this \
-                 process; start it with --state-dir",
-                source.table
-            )));
+            return Err(Error::invalid(
+                "sites delete the rows that this job has checkpointed, but its checkpoints end with this process; start it \
+                 with --state-dir",
+            ));
         }
 
         let sites =

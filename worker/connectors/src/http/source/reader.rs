@@ -61,16 +61,15 @@ pub fn open(
 
     let is_webhook = matches!(options.input, HttpInput::Webhook(_));
     if is_webhook && place.durable.is_none() {
-        return Err(Error::invalid(format!(
-            "table \"{}\": a webhook acknowledges requests once they are on this machine's disk, but this process keeps \
-             nothing there; start it with --state-dir set to a directory",
-            source.table
-        )));
+        return Err(Error::invalid(
+            "a webhook acknowledges requests once they are on this machine's disk, but this process keeps nothing there; \
+             start it with --state-dir set to a directory",
+        ));
     }
 
     let mut cursor = IntakeCursor::open("messages", options.log_bytes, place, restored, clock)?;
     if is_webhook && cursor.lacks_restored_log() {
-        accept_missing_log(&options, &source.table, &cursor)?;
+        accept_missing_log(&options, &cursor)?;
     }
     // A bounded source that starts fresh must not take the response of an earlier run.
     if is_bounded && !cursor.is_restored() {
@@ -119,12 +118,12 @@ pub fn open(
 }
 
 /// Fails unless the table accepts that the requests in another worker's log stay unread.
-fn accept_missing_log(options: &HttpSourceOptions, table: &str, cursor: &IntakeCursor) -> Result<()> {
+fn accept_missing_log(options: &HttpSourceOptions, cursor: &IntakeCursor) -> Result<()> {
     let subject = "the checkpoint's ingest log is not on this worker";
     let detail = "it has the only copy of the requests that were acknowledged after the checkpoint";
     if !options.continues_after_gap {
         return Err(Error::invalid(format!(
-            "table \"{table}\": {subject}, and {detail}. Run the job on the worker that has the log, or set \
+            "{subject}, and {detail}. Run the job on the worker that has the log, or set \
              'ingest.log.on-gap' = 'continue' to continue without it"
         )));
     }
