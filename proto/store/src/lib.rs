@@ -18,6 +18,7 @@ pub mod options;
 mod publish;
 #[cfg(feature = "remote-stores")]
 mod remote;
+mod retry;
 mod source;
 mod space;
 mod sync;
@@ -50,8 +51,11 @@ use futures::TryStreamExt;
 use last_error::LastStoreError;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, path::Path as ObjectPath};
+use object_store::{
+    ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, path::Path as ObjectPath,
+};
 use publish::SyncedDisk;
+use retry::{RetryDeadline, is_passing};
 use source::ContentOrigin;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -67,17 +71,9 @@ type Result<T> = std::result::Result<T, Error>;
 /// than two parts use a multipart upload. S3 allows 10,000 parts of at least 5 MiB.
 const PART_BYTES: usize = 5 << 20;
 
-/// Maximum attempts to write an object when each response is lost and reading back finds no object. Each attempt has
-/// the store client's own retries and timeouts.
-const ATTEMPTS: usize = 3;
-
 /// The timeout for store requests at startup, which is short because a user is waiting.
 #[cfg(feature = "remote-stores")]
 const BRIEF: Duration = Duration::from_secs(5);
-
-/// Backoff between two puts of an object while the store reports that another put is in progress.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// A handle to a directory, or to a prefix in an object store.
 #[derive(Clone)]
@@ -92,7 +88,7 @@ pub struct StoreRoot {
     /// The directory is deleted when this process ends, so its files are not synced.
     pub is_temporary: bool,
     is_hdfs: bool,
-    /// How long a put waits for a concurrent put of the same object.
+    /// How long a request is repeated after a passing fault. Zero for a directory, which has no such faults.
     retry_timeout: Duration,
     last_error: LastStoreError,
 }
@@ -134,7 +130,6 @@ impl fmt::Debug for StoreRoot {
 
 impl StoreRoot {
     pub fn new(store: Arc<dyn ObjectStore>, prefix: ObjectPath) -> StoreRoot {
-        let retry_timeout = StoreOptions::default().retry_timeout;
         StoreRoot {
             store,
             prefix,
@@ -142,7 +137,7 @@ impl StoreRoot {
             keeps_directories: false,
             is_temporary: false,
             is_hdfs: false,
-            retry_timeout,
+            retry_timeout: Duration::ZERO,
             last_error: LastStoreError::default(),
         }
     }
@@ -207,7 +202,7 @@ impl StoreRoot {
         let name = format!("probe-{nonce:016x}");
         let object = self.object(&name);
         self.create(&name, "first".into()).await?;
-        let second = self.store.put_opts(&object, PutPayload::from("second"), create_only()).await;
+        let second = self.retry(|| self.store.put_opts(&object, PutPayload::from("second"), create_only())).await;
         let found = self.read(&name).await;
         self.delete(&name).await?;
 
@@ -225,7 +220,8 @@ impl StoreRoot {
     /// Checks that reading a missing object reports "not found". S3 and others answer "forbidden" instead if the access
     /// key may not list objects.
     async fn probe_missing(&self, name: &str) -> Result<()> {
-        match self.store.head(&self.object(&format!("{name}-missing"))).await {
+        let object = self.object(&format!("{name}-missing"));
+        match self.retry(|| self.store.head(&object)).await {
             Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(object_store::Error::PermissionDenied { .. }) => Err(Error::invalid(
                 "the store reports an object that does not exist as forbidden (403); the permission to list \
@@ -291,8 +287,8 @@ impl StoreRoot {
     async fn put_whole(&self, path: &str, bytes: Bytes) -> Result<CreateOutcome> {
         let object = self.object(path);
         let failed = |e| unavailable(&format!("cannot write `{object}`"), &e);
-        let mut attempt = 1;
-        let mut pauses = pauses(self.retry_timeout);
+        // The time counts from the first failure, because one attempt can take long on a slow link.
+        let mut deadline = None;
 
         loop {
             let error = match self.store.put_opts(&object, PutPayload::from(bytes.clone()), create_only()).await {
@@ -300,26 +296,36 @@ impl StoreRoot {
                 Err(e @ (object_store::Error::AlreadyExists { .. } | object_store::Error::Generic { .. })) => e,
                 Err(e) => return Err(failed(e)),
             };
-            let is_conflict = matches!(error, object_store::Error::AlreadyExists { .. });
-            let found = async { self.store.get(&object).await?.bytes().await };
+            let deadline = deadline.get_or_insert_with(|| RetryDeadline::start(self.retry_timeout));
 
-            match found.await {
+            // A conflict without an object: the store is still processing another write to it, possibly one that we aborted.
+            let is_conflict = matches!(error, object_store::Error::AlreadyExists { .. });
+            let (error, may_pass) = match self.get_whole(&object).await {
                 Ok(found) if found == bytes => return Ok(CreateOutcome::Ours),
                 Ok(_) => return Ok(CreateOutcome::Theirs),
-                // The store is still processing another write to the same path, possibly one that we aborted.
-                Err(object_store::Error::NotFound { .. }) if is_conflict => match pauses.next() {
-                    Some(pause) => tokio::time::sleep(pause).await,
-                    None => return Err(failed(error)),
-                },
-                Err(object_store::Error::NotFound { .. }) if attempt < ATTEMPTS => attempt += 1,
-                Err(e) => return Err(failed(if is_conflict { e } else { error })),
+                Err(object_store::Error::NotFound { .. }) => {
+                    let may_pass = is_conflict || is_passing(&error);
+                    (error, may_pass)
+                }
+                Err(unread) => {
+                    let may_pass = is_passing(&unread);
+                    (if is_conflict { unread } else { error }, may_pass)
+                }
+            };
+
+            if !may_pass || !deadline.pause().await {
+                return Err(failed(error));
             }
         }
     }
 
+    async fn get_whole(&self, object: &ObjectPath) -> object_store::Result<Bytes> {
+        self.store.get(object).await?.bytes().await
+    }
+
     pub async fn exists(&self, path: &str) -> Result<bool> {
         let object = self.object(path);
-        match self.store.head(&object).await {
+        match self.retry(|| self.store.head(&object)).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::NotFound { .. }) => Ok(false),
             Err(e) => Err(unavailable(&format!("cannot look for `{object}`"), &e)),
@@ -335,7 +341,7 @@ impl StoreRoot {
             }
             e => unavailable(&format!("cannot read `{object}`"), &e),
         };
-        self.store.get(&object).await.map_err(failed)?.bytes().await.map_err(failed)
+        self.retry(|| self.get_whole(&object)).await.map_err(failed)
     }
 
     /// Deletes an object, or a file returned by [`StoreRoot::half_written`]. Succeeds if it does not exist.
@@ -351,7 +357,7 @@ impl StoreRoot {
             };
         }
 
-        match self.store.delete(&object).await {
+        match self.retry(|| self.store.delete(&object)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(e) => Err(unavailable(&format!("cannot delete `{object}`"), &e)),
         }
@@ -371,8 +377,9 @@ impl StoreRoot {
     async fn list(&self, directory: &str) -> Result<Vec<String>> {
         let below = self.object(directory);
         let cut = self.prefix.as_ref().len() + usize::from(!self.prefix.as_ref().is_empty());
-        let objects = self.store.list(Some(&below)).map_ok(|object| object.location.as_ref()[cut..].to_owned());
-        objects.try_collect().await.map_err(|e| unavailable(&format!("cannot list `{below}`"), &e))
+        let name = |object: ObjectMeta| object.location.as_ref()[cut..].to_owned();
+        let names = self.retry(|| self.store.list(Some(&below)).map_ok(name).try_collect::<Vec<String>>()).await;
+        names.map_err(|e| unavailable(&format!("cannot list `{below}`"), &e))
     }
 
     /// Lists the temporary files of interrupted or running writes in `directory`; the paths include `directory`. Only
@@ -420,7 +427,7 @@ impl StoreRoot {
     /// The sorted names of the subdirectories (common prefixes) of `directory`.
     pub async fn directories(&self, directory: &str) -> Result<Vec<String>> {
         let below = self.object(directory);
-        let listed = self.store.list_with_delimiter(Some(&below)).await;
+        let listed = self.retry(|| self.store.list_with_delimiter(Some(&below))).await;
         let listed = listed.map_err(|e| unavailable(&format!("cannot list `{below}`"), &e))?;
         let last = |path: &ObjectPath| path.filename().map(str::to_owned);
         let mut names: Vec<String> = listed.common_prefixes.iter().filter_map(last).collect();
@@ -450,16 +457,6 @@ fn walk(folder: &Path, found: &mut impl FnMut(&Path)) -> io::Result<()> {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
-}
-
-/// Exponential backoff delays whose sum is at most `limit`.
-fn pauses(limit: Duration) -> impl Iterator<Item = Duration> {
-    let mut waited = Duration::ZERO;
-    let doubling = std::iter::successors(Some(PAUSE_MIN), |pause| Some((*pause * 2).min(PAUSE_MAX)));
-    doubling.take_while(move |pause| {
-        waited += *pause;
-        waited <= limit
-    })
 }
 
 fn create_only() -> PutOptions {

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "hdfs")]
 mod hdfs;
+mod settings;
 mod single_delete;
 mod timeouts;
 
@@ -11,11 +12,11 @@ use crate::location::{CloudProvider, RemoteLocation};
 use crate::options::{self, StoreOptions};
 use crate::{BRIEF, RetryBudget, describe};
 use ef_proto::error::Error;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::aws::AmazonS3Builder;
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::client::HttpConnector;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
-use object_store::{ClientOptions, ObjectStore, RetryConfig, StaticCredentialProvider};
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
 use single_delete::SingleDeleteS3;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,50 +42,23 @@ pub fn client(
 
     match remote.cloud {
         CloudProvider::S3 => {
-            let mut builder = AmazonS3Builder::from_env().with_url(&remote.bucket).with_retry(retry(options, patience));
-            if let Some(endpoint) = &options.endpoint {
-                builder = builder.with_endpoint(endpoint);
-            }
-            if let Some(region) = &options.region {
-                builder = builder.with_region(region);
-            }
-            if let Some((key_id, secret_key)) = key_pair(options)? {
-                let credential = AwsCredential { key_id, secret_key, token: None };
-                builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(credential)));
-            }
-
-            let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
-            let client = client_options(endpoint.as_deref(), options)?;
+            let builder = settings::configure_s3(AmazonS3Builder::from_env(), options)?;
+            let builder = builder.with_url(&remote.bucket).with_retry(retry(options, patience));
+            let client = client_options(settings::find_s3_endpoint(&builder).as_deref(), options)?;
             let http = patient.connect(&client).map_err(failed)?;
             let builder = builder.with_client_options(client).with_http_connector(patient);
             Ok(Arc::new(SingleDeleteS3::new(builder.build().map_err(failed)?, http)))
         }
         CloudProvider::Google => {
-            let retry = retry(options, patience);
-            let mut builder = GoogleCloudStorageBuilder::from_env().with_url(&remote.bucket).with_retry(retry);
-            if let Some(endpoint) = &options.endpoint {
-                builder = builder.with_base_url(endpoint);
-            }
-            if let Some(account) = &options.secret_key {
-                builder = builder.with_service_account_key(account.read()?);
-            }
+            let builder = settings::configure_google(GoogleCloudStorageBuilder::from_env(), options)?;
+            let builder = builder.with_url(&remote.bucket).with_retry(retry(options, patience));
             let endpoint = builder.get_config_value(&GoogleConfigKey::BaseUrl);
             let client = client_options(endpoint.as_deref(), options)?;
             Ok(Arc::new(builder.with_client_options(client).with_http_connector(patient).build().map_err(failed)?))
         }
         CloudProvider::Azure => {
-            let retry = retry(options, patience);
-            let mut builder = MicrosoftAzureBuilder::from_env().with_url(&remote.bucket).with_retry(retry);
-            if let Some(endpoint) = &options.endpoint {
-                builder = builder.with_endpoint(endpoint.clone());
-            }
-            if let Some(account) = &options.account {
-                builder = builder.with_account(account);
-            }
-            if let Some(key) = &options.secret_key {
-                builder = builder.with_access_key(key.read()?);
-            }
-
+            let builder = settings::configure_azure(MicrosoftAzureBuilder::from_env(), options)?;
+            let builder = builder.with_url(&remote.bucket).with_retry(retry(options, patience));
             let endpoint = builder.get_config_value(&AzureConfigKey::Endpoint);
             let client = client_options(endpoint.as_deref(), options)?;
             Ok(Arc::new(builder.with_client_options(client).with_http_connector(patient).build().map_err(failed)?))
@@ -100,25 +74,10 @@ pub fn client(
     }
 }
 
-/// Reads S3's access key and secret key, if they are configured. Setting only one is an error.
-fn key_pair(options: &StoreOptions) -> Result<Option<(String, String)>, Error> {
-    match (&options.access_key, &options.secret_key) {
-        (Some(access), Some(secret)) => Ok(Some((access.read()?, secret.read()?))),
-        (None, None) => Ok(None),
-        (given, _) => {
-            let missing = if given.is_some() { options::SECRET_KEY } else { options::ACCESS_KEY };
-            Err(Error::invalid(format!(
-                "SET '{missing}' is missing; S3 needs both the access key and the secret key, or neither to \
-                 use credentials from the environment"
-            )))
-        }
-    }
-}
-
 fn retry(options: &StoreOptions, patience: RetryBudget) -> RetryConfig {
     let retry_timeout = patience.retry_timeout(options);
-    // `retry_timeout` is the real limit on retries. Backoff doubles from 100 ms to 15 s, so `max_retries` is only a safeguard.
-    RetryConfig { max_retries: 100, retry_timeout, ..RetryConfig::default() }
+    // Each retry waits at least 100 ms, so the time is up before the count is.
+    RetryConfig { max_retries: (retry_timeout.as_millis() / 100) as usize + 1, retry_timeout, ..RetryConfig::default() }
 }
 
 fn request_timeout(options: &StoreOptions, patience: RetryBudget) -> Duration {
@@ -139,7 +98,9 @@ fn client_options(endpoint: Option<&str>, options: &StoreOptions) -> Result<Clie
 /// Whether the endpoint uses plain HTTP. State is user data, so this is allowed only on loopback or if the options permit it.
 fn plain_http(endpoint: Option<&str>, options: &StoreOptions) -> Result<bool, Error> {
     let Some(endpoint) = endpoint else { return Ok(false) };
-    let key = options.describe_key(options::ENDPOINT);
+    let is_option = options.endpoint.is_some();
+    let key =
+        if is_option { options.describe_key(options::ENDPOINT) } else { "the endpoint in the environment".into() };
     let expected = "`https://host:port` is expected";
     let url = Url::parse(endpoint).map_err(|e| Error::invalid(format!("{key} is not a URL: {e}; {expected}")))?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {

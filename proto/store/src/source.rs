@@ -100,7 +100,7 @@ impl StateFileReader {
     async fn read_object(&self, root: &StoreRoot, range: Range<u64>) -> Result<Bytes> {
         let object = root.object(&self.file.path);
         let expected = range.end - range.start;
-        let (size, piece) = match get(root, &object, range).await {
+        let (size, piece) = match root.retry(|| get(root, &object, range.clone())).await {
             Ok(read) => read,
             Err(error) => match root.store.head(&object).await {
                 // Detect a truncated object by its size, because each store rejects a range beyond the object's end

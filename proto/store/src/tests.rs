@@ -25,6 +25,8 @@ enum Fault {
 struct Faulty {
     inner: InMemory,
     faults: Mutex<Vec<Fault>>,
+    /// The number of reads whose response is still to be cut off.
+    cut_reads: Mutex<usize>,
     /// Ignores conditional puts, like some S3-compatible stores.
     ignores_conditions: bool,
     /// Answers 403 for missing objects, as for an access key without list permission.
@@ -81,6 +83,10 @@ impl ObjectStore for Faulty {
     }
 
     async fn get_opts(&self, location: &ObjectPath, options: GetOptions) -> object_store::Result<GetResult> {
+        if let cuts @ 1.. = &mut *self.cut_reads.lock().expect("no panics") {
+            *cuts -= 1;
+            return Err(lost());
+        }
         match self.inner.get_opts(location, options).await {
             Err(object_store::Error::NotFound { path, source }) if self.missing_is_forbidden => {
                 Err(object_store::Error::PermissionDenied { path, source })
@@ -142,7 +148,31 @@ impl MultipartUpload for Forgotten {
 fn faulty(faults: &[Fault], ignores_conditions: bool) -> StoreRoot {
     let faults = Mutex::new(faults.iter().rev().copied().collect());
     let store = Arc::new(Faulty { faults, ignores_conditions, ..Faulty::default() });
-    StoreRoot::new(store, "prefix".into())
+    StoreRoot { retry_timeout: RETRY_TIMEOUT, ..StoreRoot::new(store, "prefix".into()) }
+}
+
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A store whose fault lasts longer than its retries.
+fn broken(fault: Fault) -> StoreRoot {
+    StoreRoot { retry_timeout: Duration::from_millis(100), ..faulty(&[fault; 100], false) }
+}
+
+#[tokio::test]
+async fn passing_faults_are_retried_however_many_they_are() {
+    for content in [Bytes::from("small"), Bytes::from(vec![7; 2 * PART_BYTES + 1])] {
+        for (fault, writes, reads) in
+            [(Fault::LoseRequest, 4, 0), (Fault::LoseAnswer, 1, 3), (Fault::LoseRequest, 2, 2)]
+        {
+            let store =
+                Arc::new(Faulty { faults: vec![fault; writes].into(), cut_reads: reads.into(), ..Faulty::default() });
+            let root = StoreRoot { retry_timeout: RETRY_TIMEOUT, ..StoreRoot::new(store.clone(), "prefix".into()) };
+            assert_eq!(root.create("a", content.clone()).await, Ok(CreateOutcome::Ours), "{fault:?} {writes} {reads}");
+
+            *store.cut_reads.lock().expect("no panics") = 2;
+            assert!(root.read("a").await.expect("the third response is whole") == content);
+        }
+    }
 }
 
 #[tokio::test]
@@ -154,21 +184,18 @@ async fn put_whose_answer_or_request_was_lost_is_settled_by_what_is_there() {
         assert_eq!(root.create("a", "yours".into()).await, Ok(CreateOutcome::Theirs));
         assert_eq!(root.read("a").await, Ok("mine".into()));
     }
-    let root = faulty(&[Fault::LoseRequest; ATTEMPTS], false);
+    let root = broken(Fault::LoseRequest);
     let error = root.create("a", "mine".into()).await.expect_err("never arrives");
     assert!(error.code == ErrorCode::Unavailable && error.message.contains("no answer"), "{error}");
 }
 
 #[tokio::test]
 async fn put_waits_for_another_one_of_the_same_object() {
-    let root = faulty(&[Fault::Conflict; ATTEMPTS], false);
+    let root = faulty(&[Fault::Conflict; 3], false);
     assert_eq!(root.create("a", "mine".into()).await, Ok(CreateOutcome::Ours));
-    let root = StoreRoot { retry_timeout: PAUSE_MIN, ..faulty(&[Fault::Conflict; 2], false) };
+    let root = broken(Fault::Conflict);
     let error = root.create("a", "mine".into()).await.expect_err("its time is up");
     assert!(error.code == ErrorCode::Unavailable && error.message.contains("409"), "{error}");
-    let all: Vec<Duration> = pauses(Duration::from_secs(120)).collect();
-    assert_eq!(all[..3], [50, 100, 200].map(Duration::from_millis));
-    assert!(all.iter().sum::<Duration>() > Duration::from_secs(100), "{all:?}");
 }
 
 #[tokio::test]
@@ -198,7 +225,7 @@ async fn upload_that_was_completed_counts_though_its_answer_was_lost() {
         assert_eq!(root.create("a", large.clone()).await, Ok(CreateOutcome::Ours), "{faults:?}");
         assert!(root.read("a").await.expect("it is there") == large);
     }
-    let root = faulty(&[Fault::LoseRequest; ATTEMPTS], false);
+    let root = broken(Fault::LoseRequest);
     let error = root.create("a", large).await.expect_err("never completed");
     assert!(error.code == ErrorCode::Unavailable && error.message.contains("NoSuchUpload"), "{error}");
 }

@@ -5,8 +5,9 @@
 //! only the response may have been lost.
 
 use crate::publish::{self, PartialFile, SyncedDisk};
+use crate::retry::{RetryDeadline, is_passing};
 use crate::source::{ContentOrigin, StateFileReader};
-use crate::{ATTEMPTS, CreateOutcome, PART_BYTES, Result, StoreRoot, blocking, flight, unavailable};
+use crate::{CreateOutcome, PART_BYTES, Result, StoreRoot, blocking, flight, unavailable};
 use ef_proto::checkpoint::StateFile;
 use ef_proto::error::{Error, ErrorCode};
 use object_store::ObjectStoreExt;
@@ -117,7 +118,7 @@ pub async fn put_in_parts(origin: ContentOrigin, to: &StoreRoot, file: &StateFil
         return Ok(found);
     }
 
-    let mut attempt = 1;
+    let mut deadline = None;
     loop {
         let error = match upload(StateFileReader::new(origin.clone(), file), to, file).await {
             Ok(()) => return Ok(CreateOutcome::Ours),
@@ -125,13 +126,20 @@ pub async fn put_in_parts(origin: ContentOrigin, to: &StoreRoot, file: &StateFil
             Err(Failed::Put(error)) => error,
         };
 
+        let deadline = deadline.get_or_insert_with(|| RetryDeadline::start(to.retry_timeout));
+
         // The store forgets a multipart upload once it is complete, so a retried completion request fails with "not
         // found" although the object exists.
-        let may_be_there = matches!(error, object_store::Error::Generic { .. } | object_store::Error::NotFound { .. });
-        match if may_be_there { find(to, file).await } else { Ok(None) } {
+        let is_forgotten = matches!(error, object_store::Error::NotFound { .. });
+        let may_be_there = is_forgotten || matches!(error, object_store::Error::Generic { .. });
+        let may_pass = match if may_be_there { find(to, file).await } else { Ok(None) } {
             Ok(Some(found)) => return Ok(found),
-            Ok(None) if may_be_there && attempt < ATTEMPTS => attempt += 1,
-            _ => return Err(unavailable(&format!("cannot write `{}`", to.object(&file.path)), &error)),
+            Ok(None) => is_forgotten || is_passing(&error),
+            Err(_) => false,
+        };
+
+        if !may_pass || !deadline.pause().await {
+            return Err(unavailable(&format!("cannot write `{}`", to.object(&file.path)), &error));
         }
     }
 }

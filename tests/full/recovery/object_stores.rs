@@ -1,6 +1,8 @@
 //! Checkpoints in S3: a killed job resumes from them; no unreferenced objects are left; an outage fails checkpoints but
 //! loses no rows; an unsafe or unreachable store is refused at the start, without printing the secret.
 
+mod faults;
+
 use ef_tests::events::{readings, readings_ndjson};
 use ef_tests::rows::directory;
 use ef_tests::s3::{BUCKET, SECRET_KEY, TestS3Server};

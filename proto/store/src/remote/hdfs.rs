@@ -1,7 +1,8 @@
 //! Adds timeouts and retries to the HDFS client, which has neither, so that jobs survive a restart of the name node.
 
+use crate::describe;
 use crate::last_error::LastStoreError;
-use crate::{describe, pauses};
+use crate::retry::RetryDeadline;
 use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -13,7 +14,7 @@ use object_store::{
 };
 use std::fmt;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 #[derive(Clone, Debug)]
 pub struct PatientHdfs {
@@ -29,8 +30,7 @@ impl PatientHdfs {
     }
 
     async fn retry<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
-        let mut pauses = pauses(self.retry_timeout);
-        let until = Instant::now() + self.retry_timeout;
+        let mut deadline = RetryDeadline::start(self.retry_timeout);
         loop {
             let silent = |_| {
                 let source = format!("no answer within {} s", self.request_timeout.as_secs()).into();
@@ -43,9 +43,8 @@ impl PatientHdfs {
             };
 
             self.last_error.hear(Some(describe(error)));
-            match pauses.next().filter(|_| Instant::now() < until) {
-                Some(pause) => sleep(pause).await,
-                None => return answer,
+            if !deadline.pause().await {
+                return answer;
             }
         }
     }

@@ -52,6 +52,8 @@ pub enum FileStore {
 pub struct RemoteFiles {
     root: StoreRoot,
     shown: String,
+    /// False for HDFS, where a folder that is not found is only a folder without files yet.
+    has_buckets: bool,
     runtime: tokio::runtime::Runtime,
     cancelled: Arc<Notify>,
     stall_reasons: StallReasons,
@@ -83,19 +85,39 @@ impl RemoteFiles {
         }
     }
 
-    /// Sends a request about an object. Returns `None` if the object does not exist.
+    /// Sends a request about an object, which must be safe to repeat. Returns `None` if the object does not exist.
     fn request<T>(
         &self,
         name: &str,
-        request: impl AsyncFnOnce(&ObjectPath) -> object_store::Result<T>,
+        request: impl AsyncFn(&ObjectPath) -> object_store::Result<T>,
     ) -> Result<Option<T>> {
-        let object = self.object(name)?;
-        self.wait(async {
-            match request(&object).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(None),
-                result => result.map(Some).unavailable(|| format!("cannot access `{}/{name}`", self.shown)),
-            }
+        self.request_in_bucket(name, async |object| match request(object).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            result => result.map(Some),
         })
+    }
+
+    /// Sends a request that needs no existing object, so that "not found" means that the bucket is missing.
+    fn request_in_bucket<T>(
+        &self,
+        name: &str,
+        request: impl AsyncFn(&ObjectPath) -> object_store::Result<T>,
+    ) -> Result<T> {
+        let object = self.object(name)?;
+        let failed = |error| {
+            let what = format!("cannot access `{}/{name}`: {}", self.shown, ef_store::describe(&error));
+            Error::new(ErrorCode::Unavailable, what)
+        };
+        self.wait(async { self.root.retry(|| request(&object)).await.map_err(failed) })
+    }
+
+    fn list_objects(&self, folder: &str) -> Result<Vec<ObjectMeta>> {
+        let list = async |below: &ObjectPath| self.root.store.list(Some(below)).try_collect::<Vec<_>>().await;
+        if self.has_buckets {
+            self.request_in_bucket(folder, list)
+        } else {
+            Ok(self.request(folder, list)?.unwrap_or_default())
+        }
     }
 
     /// Unlike [`StoreRoot::object`], this keeps the `%` of escaped partition values.
@@ -201,6 +223,7 @@ impl FileStore {
         Ok(FileStore::Remote(RemoteFiles {
             root,
             shown: location.to_string(),
+            has_buckets: !matches!(&location, StoreLocation::Remote(remote) if remote.cloud == CloudProvider::Hdfs),
             runtime,
             cancelled: Arc::default(),
             stall_reasons: place.stall_reasons.clone(),
@@ -235,9 +258,7 @@ impl FileStore {
             FileStore::Remote(remote) => {
                 let store = &remote.root.store;
                 let prefix = remote.root.prefix.as_ref();
-                let mut objects: Vec<ObjectMeta> = remote
-                    .request(folder, async |below| store.list(Some(below)).try_collect().await)?
-                    .unwrap_or_default();
+                let mut objects = remote.list_objects(folder)?;
                 if objects.is_empty() && folder.is_empty() && !prefix.is_empty() {
                     objects.extend(remote.request("", async |object| store.head(object).await)?);
                 }
@@ -366,7 +387,7 @@ impl FileStore {
                 .and_then(|()| sync_parent(&root.join(name)))
                 .unavailable(|| format!("cannot write `{}`", self.show(name))),
             FileStore::Remote(remote) => {
-                remote.request(name, async |object| remote.root.store.put(object, "".into()).await).map(drop)
+                remote.request_in_bucket(name, async |object| remote.root.store.put(object, "".into()).await).map(drop)
             }
         }
     }
