@@ -3,6 +3,7 @@
 use super::address::RevealedAddress;
 use crate::error::{Error, Result};
 use crate::filesystem::listing::list_paths;
+use crate::filesystem::order::pad_numbers;
 use std::path::Path;
 
 const VIDEO_EXTENSIONS: &str = "264 265 3gp asf avi dav flv h264 h265 hevc ivf m2ts m4v mjpeg mjpg mkv mov mp4 mpeg mpg mts nut ogv ts vob webm wmv y4m";
@@ -50,18 +51,4 @@ fn has_video_extension(path: &str) -> bool {
     Path::new(path)
         .extension()
         .is_some_and(|found| VIDEO_EXTENSIONS.split(' ').any(|known| found.eq_ignore_ascii_case(known)))
-}
-
-/// A key by which `clip2` comes before `clip10`.
-fn pad_numbers(path: &str) -> Vec<u8> {
-    const DIGITS: usize = 20;
-
-    let mut key = Vec::new();
-    for part in path.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
-        if part[0].is_ascii_digit() {
-            key.resize(key.len() + DIGITS.saturating_sub(part.len()), b'0');
-        }
-        key.extend_from_slice(part);
-    }
-    key
 }

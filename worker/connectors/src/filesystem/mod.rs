@@ -24,6 +24,7 @@ pub(crate) mod listing;
 mod marker;
 mod names;
 mod options;
+pub(crate) mod order;
 pub(crate) mod parquet;
 mod pending;
 mod position;

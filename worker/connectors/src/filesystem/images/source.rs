@@ -7,6 +7,7 @@
 use super::ImageFilesOptions;
 use crate::error::{Error, ErrorContext, Result};
 use crate::filesystem::listing::{self, ListedFile, MissingFilePolicy};
+use crate::filesystem::order::pad_numbers;
 use crate::format::{DecodeError, ErrorRows, constant};
 use crate::{PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
 use arrow_array::{ArrayRef, BinaryArray, RecordBatch};
@@ -91,6 +92,7 @@ impl ImageFilesSource {
         self.done =
             versions.chain(files.iter().flat_map(|file| self.done.range(locate_contents(file))).copied()).collect();
         files.retain(|file| !self.done.contains(&self.key(file)));
+        files.sort_by_cached_key(|file| pad_numbers(&file.path));
 
         self.waiting = files.into();
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::scan::{Scan, ScanEvent};
 use crate::error::{ErrorCode, Result};
+use crate::filesystem::order::pad_numbers;
 use ef_proto::rpc::SubtaskStallKind;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -29,7 +30,7 @@ pub fn monitor_files(scan: &mut Scan, interval: Duration, stopped: &Receiver<()>
         } else {
             stall.clear();
             let mut files = listed?;
-            files.sort_by_key(|file| file.modified_ms);
+            files.sort_by_cached_key(|file| (file.modified_ms, pad_numbers(&file.name)));
             scan.listed = files.iter().map(|file| file.name.clone()).collect();
             scan.check_filter(&files);
 

@@ -8,6 +8,7 @@ use super::scan::{COMPLETE, ScanEvent, ScanPlan, ScanProgress, ScanThread};
 use super::store::{FileStore, split_glob};
 use super::table_log::{describe_table_log, find_enclosing_log};
 use crate::error::{Error, ErrorContext, Result};
+use crate::filesystem::order::pad_numbers;
 use crate::metrics::SourceNotice;
 use crate::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch, SubtaskContext, check_version};
 use arrow_array::RecordBatch;
@@ -115,7 +116,7 @@ impl ParquetSource {
         }
 
         if plan.files.is_ok() {
-            let files = plan.list()?;
+            let mut files = plan.list()?;
             if files.is_empty() && (plan.pattern.is_some() || !plan.store.exists("")?) {
                 return Err(Error::invalid(format!(
                     "table `{}`: there is no file at '{}'",
@@ -136,6 +137,8 @@ impl ParquetSource {
                     plan.store.show(name)
                 )));
             }
+
+            files.sort_by_cached_key(|file| pad_numbers(&file.name));
             plan.files = Ok(files);
         }
 

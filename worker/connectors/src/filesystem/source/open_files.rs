@@ -7,6 +7,7 @@ use crate::PollResult;
 use crate::error::{Error, ErrorContext, Result};
 use crate::filesystem::input::{FilePartition, InputFile};
 use crate::filesystem::listing::{self, FileCodec};
+use crate::filesystem::order::sort_files;
 use crate::filesystem::reader::FileChunkReader;
 use std::cmp::Reverse;
 use std::io::ErrorKind;
@@ -18,7 +19,7 @@ const PACKED_MAX: usize = 512;
 /// Size of one read. Larger reads are no faster.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The last known watermark of a file, its partition number, and its index among the input files.
+/// The last known watermark of a file, its rank in the order of writing, and its index among the input files.
 pub(super) type QueuedFile = Reverse<(i64, usize, usize)>;
 
 impl FilesystemSource {
@@ -54,26 +55,28 @@ impl FilesystemSource {
         }
     }
 
-    /// The index of the input file whose partition has the lowest watermark; ties go to the lowest partition number.
+    /// The index of the input file whose partition has the lowest watermark; ties go to the file that was written first.
     pub(super) fn furthest_behind(&mut self, watermarks: &[i64]) -> Option<usize> {
         // Changes that are applied by key must keep their order, whatever their event time.
-        let is_sequential = self.format.0.is_ordered();
-        let queued = |index: usize| {
+        let watermarks = if self.format.0.is_ordered() { &[] } else { watermarks };
+        let queued = |rank: usize, index: usize| {
             let partition =
                 self.inputs[index].partition.as_ref().filter(|open| open.quiet_since.is_none() && !open.rests)?;
-            if is_sequential {
-                return Some(Reverse((i64::MIN, 0, index)));
-            }
-            Some(Reverse((watermarks.get(partition.number).copied().unwrap_or(i64::MIN), partition.number, index)))
+            Some(Reverse((watermarks.get(partition.number).copied().unwrap_or(i64::MIN), rank, index)))
         };
 
         if self.read_order.is_empty() {
-            (0..self.inputs.len()).filter_map(queued).for_each(|file| self.read_order.push(file));
+            let files = self.inputs.iter().map(|input| &input.file).enumerate();
+            let mut files: Vec<_> = files.filter(|(index, _)| queued(0, *index).is_some()).collect();
+            sort_files(&mut files);
+
+            let ranked = files.into_iter().enumerate().filter_map(|(rank, (index, _))| queued(rank, index));
+            ranked.for_each(|file| self.read_order.push(file));
         }
 
         // Watermarks only rise, so the first entry is the lowest once it is up to date.
-        while let Some(first @ Reverse((.., index))) = self.read_order.peek().copied() {
-            let current = queued(index);
+        while let Some(first @ Reverse((_, rank, index))) = self.read_order.peek().copied() {
+            let current = queued(rank, index);
             if current == Some(first) {
                 return Some(index);
             }
