@@ -107,3 +107,30 @@ fn refused_rows_reach_the_error_table_also_from_a_checkpoint() {
     assert_rejected(work, &in_checkpoint);
     assert_written(client, &topic);
 }
+
+#[test]
+fn more_refused_rows_than_one_marker_lists_reach_the_error_table_after_a_crash() {
+    const REFUSED: usize = 900;
+    let client = KafkaServer::shared().client();
+    let (topic, work) = (strict_topic(client), work());
+    let work = work.path();
+
+    // The broker refuses the first row, so the job fails with all rows in its checkpoint.
+    let row = |n: usize| {
+        let row = serde_json::json!({"n": n, "k": (n > 0).then(|| n.to_string()), "text": "x".repeat(2_000)});
+        TestProducerRecord::new(row.to_string())
+    };
+    put(work, "rows", &(0..REFUSED).map(row).collect::<Vec<_>>());
+    error(run(work, client, &topic, EXACTLY_ONCE));
+    ef_tests::fleet::station::copy_directory(&work.join("state"), &work.join("failed"));
+
+    let strict = "'error.table' = 'bad', 'properties.max.request.size' = '1500'";
+    run(work, client, &topic, strict).success();
+    for directory in ["state", "bad"] {
+        std::fs::remove_dir_all(work.join(directory)).expect("it is ours");
+    }
+    std::fs::rename(work.join("failed"), work.join("state")).expect("same disk");
+
+    run(work, client, &topic, strict).success();
+    assert_eq!(ef_tests::rows::directory(&work.join("bad")).lines().count(), REFUSED);
+}

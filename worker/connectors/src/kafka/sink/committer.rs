@@ -62,6 +62,8 @@ pub struct KafkaCommitterState {
     pub permitted: u64,
     /// The epoch of the restored checkpoint. Set only if keys may have moved between subtasks, as after rescaling.
     pub restored: Option<u64>,
+    /// The newest completed checkpoint holds no rows of earlier epochs.
+    pub first_restorable_epoch: u64,
     /// A permanent error: nothing more is sent.
     pub failed: Option<Error>,
 }
@@ -168,6 +170,7 @@ struct SlotWork {
     action: Action,
     segments: Vec<Arc<SpoolSegment>>,
     batch_bytes: usize,
+    first_restorable_epoch: u64,
     /// The transactional id, used in error and log messages.
     id: String,
 }
@@ -292,7 +295,15 @@ impl Shared {
                         Action::Fence => Vec::new(),
                     };
                     let batch_bytes = slot.tolerance.batch_bytes();
-                    return Some(SlotWork { at, action, segments, batch_bytes, id: slot.id.clone() });
+                    let first_restorable_epoch = state.first_restorable_epoch;
+                    return Some(SlotWork {
+                        at,
+                        action,
+                        segments,
+                        batch_bytes,
+                        first_restorable_epoch,
+                        id: slot.id.clone(),
+                    });
                 }
             }
 
@@ -317,6 +328,7 @@ fn execute(
             marker => Event::Marker(marker.map(|marker| marker.position)),
         }),
         Action::Commit { skip, upto } => {
+            target.forget_omitted_rows(job.first_restorable_epoch);
             let sent = target.commit(skip, upto, &job.segments, stop);
             let took_ms = now_ms() - started_ms;
             let twice = target.ended_twice();

@@ -27,6 +27,7 @@ mod compaction;
 mod deliveries;
 mod direct;
 mod mark;
+mod marker_group;
 mod omitted;
 mod outbox;
 mod producer;
@@ -167,7 +168,7 @@ pub fn sink(
         let left = if slots.iter().all(|slot| slot.segments.is_empty()) {
             None
         } else {
-            let state = KafkaCommitterState { slots, permitted, restored: Some(permitted), failed: None };
+            let state = KafkaCommitterState { slots, permitted, restored: Some(permitted), ..Default::default() };
             Some(KafkaCommitter::start(state, &name, connect)?)
         };
         let partitions = KafkaPartitioner::new(options.partitioner, place.index);
@@ -201,7 +202,7 @@ pub fn sink(
 
     let moved = restore.blobs.len() as u32 != place.parallelism || slots.iter().any(|slot| slot.inherited);
     let restored = if moved && !restore.blobs.is_empty() { Some(permitted) } else { None };
-    let state = KafkaCommitterState { slots, permitted, restored, failed: None };
+    let state = KafkaCommitterState { slots, permitted, restored, ..Default::default() };
     Ok(Box::new(ExactlyOnceKafkaSink {
         table: place.table.clone(),
         rows,
@@ -213,6 +214,7 @@ pub fn sink(
         committer: KafkaCommitter::start(state, &name, connect)?,
         uid: format!("kafka-{}-{}", place.incarnation, place.index),
         sequence: 0,
+        first_epochs: VecDeque::new(),
         staged: BTreeMap::new(),
         reusable: HashMap::new(),
         synced: DiskSyncStatus::default(),
@@ -260,6 +262,8 @@ struct ExactlyOnceKafkaSink {
     uid: String,
     /// Number of snapshots that the sink has prepared for upload to the checkpoint store.
     sequence: u64,
+    /// For each checkpoint that has not completed: its epoch, and the first epoch of which it holds rows.
+    first_epochs: VecDeque<(u64, u64)>,
     /// Snapshots that were prepared for upload and whose checkpoints have not completed, by sequence number.
     staged: BTreeMap<u64, Upload>,
     /// Files already uploaded with completed checkpoints, by name. Later checkpoints reuse them.
@@ -400,6 +404,7 @@ impl Sink for ExactlyOnceKafkaSink {
             }
         }
 
+        self.first_epochs.push_back((epoch.0, own.rules.oldest().unwrap_or(epoch.0)));
         let committed = own.rules.committed().map(CommitPosition::stored);
         let slot = SlotState {
             id: own.id.clone(),
@@ -457,6 +462,9 @@ impl Sink for ExactlyOnceKafkaSink {
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
         let mut state = self.committer.state();
         state.permitted = state.permitted.max(permit.epoch().0);
+        while let Some((_, first)) = self.first_epochs.pop_front_if(|(epoch, _)| *epoch <= permit.epoch().0) {
+            state.first_restorable_epoch = first;
+        }
         drop(state);
         self.committer.wake();
         Ok(())

@@ -2,7 +2,8 @@
 //!
 //! Such a row is rejected after its checkpoint, so it reaches the error table only with the next one. A job that
 //! crashes in between finds the commit marker beyond the row, and does not send the row again. Therefore the marker also
-//! lists the latest rows that were left out, and the restored job reports those that are in its checkpoint again.
+//! lists the rows that were left out, newest first, and the restored job reports those that are in its checkpoint again.
+//! Kafka limits the metadata of an offset, so a long list continues in further pages, which repeat the marker.
 //!
 //! The list is `;rejected=` and entries `<letter><epoch>:<byte>`, separated by commas. It may end with the marker's
 //! stamp, as `i0:<stamp>`. No row has epoch 0, so a release without stamps skips that entry and can still use the marker.
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 /// In the commit marker's metadata, this separates the commit position from the list of omitted rows.
 const LIST: &str = ";rejected=";
 
-/// Maximum length of the list. By default, brokers accept 4096 bytes of metadata ('offset.metadata.max.bytes').
+/// Maximum length of a page of the list. By default, brokers accept 4096 bytes of metadata ('offset.metadata.max.bytes').
 const LIST_BYTES_MAX: usize = 3800;
 
 /// Maximum length of an entry: a letter, two numbers of 20 digits, and two separators.
@@ -56,33 +57,24 @@ impl OmittedRows {
         self.0.keys().any(|row| row.epoch == epoch)
     }
 
-    /// The oldest row of a marker's list, if the list is full and may therefore lack rows of `first_epoch` or later.
-    pub fn find_truncation(&self, first_epoch: u64) -> Option<RecordPosition> {
-        let oldest = *self.0.keys().next()?;
+    /// Whether this page of a marker's list is full, so that the next one may have rows of `first_epoch` or later.
+    pub fn may_continue(&self, first_epoch: u64) -> bool {
         let bytes: usize = self.entries(CommitPosition::whole(u64::MAX)).map(|entry| entry.len() + 1).sum();
-
-        (bytes + ENTRY_BYTES_MAX > LIST_BYTES_MAX && oldest.epoch >= first_epoch).then_some(oldest)
+        bytes + ENTRY_BYTES_MAX > LIST_BYTES_MAX
+            && self.0.keys().next().is_some_and(|oldest| oldest.epoch >= first_epoch)
     }
 
-    /// The entries of the list for a marker at `upto`, newest first, as many as fit.
+    pub fn extend(&mut self, page: OmittedRows) {
+        self.0.extend(page.0);
+    }
+
+    /// The entries of the list for a marker at `upto`, newest first.
     fn entries(&self, upto: CommitPosition) -> impl Iterator<Item = String> {
         let entry = |(row, fault): (&RecordPosition, &RecordFault)| {
             let (letter, _) = LETTERS.iter().find(|(_, of)| of == fault).expect("each fault has a letter");
             format!("{letter}{}:{}", row.epoch, row.byte)
         };
-        let mut bytes = 0;
-        self.0.iter().rev().filter(move |(row, _)| row.is_before(upto)).map(entry).take_while(move |entry| {
-            bytes += entry.len() + 1;
-            bytes <= LIST_BYTES_MAX
-        })
-    }
-
-    /// Appends the list of omitted rows to the metadata of a commit marker at `upto`, unless it is empty.
-    pub fn write(&self, upto: CommitPosition, metadata: &mut String) {
-        for (at, entry) in self.entries(upto).enumerate() {
-            metadata.push_str(if at == 0 { LIST } else { "," });
-            metadata.push_str(&entry);
-        }
+        self.0.iter().rev().filter(move |(row, _)| row.is_before(upto)).map(entry)
     }
 
     /// Splits a commit marker's metadata into the part for its position and the omitted rows. None: the list is malformed.
@@ -97,25 +89,30 @@ impl OmittedRows {
         Some((position, OmittedRows(list.split(',').map(row).collect::<Option<_>>()?)))
     }
 
-    /// Called when the rows up to `upto` are committed: forgets those that no later marker will list.
-    pub fn committed(&mut self, upto: CommitPosition) {
-        let passed = self.0.keys().filter(|row| row.is_before(upto)).count();
-        for _ in self.entries(upto).count()..passed {
-            self.0.pop_first();
-        }
+    /// Forgets the rows of earlier epochs, which no restored job will have.
+    pub fn forget_before(&mut self, epoch: u64) {
+        self.0.retain(|row, _| row.epoch >= epoch);
     }
 }
 
-/// The offset and the metadata that Kafka stores for a marker.
-pub fn format_marker(marker: CommitMarker, omitted: &OmittedRows) -> (i64, String) {
-    let (offset, mut metadata) = marker.position.to_offset();
-    omitted.write(marker.position, &mut metadata);
+/// The offset that Kafka stores for a marker, and the metadata of each page. There is at least one.
+pub fn format_marker(marker: CommitMarker, omitted: &OmittedRows) -> (i64, Vec<String>) {
+    let (offset, position) = marker.position.to_offset();
+    let mut entries = omitted.entries(marker.position).peekable();
+    let mut pages = Vec::new();
 
-    if let Some(stamp) = marker.stamp {
-        let separator = if metadata.contains(LIST) { "," } else { LIST };
-        metadata.push_str(&format!("{separator}i{STAMP_EPOCH}:{stamp}"));
+    while pages.is_empty() || entries.peek().is_some() {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        while let Some(entry) = entries.next_if(|entry| bytes + entry.len() < LIST_BYTES_MAX) {
+            bytes += entry.len() + 1;
+            page.push(entry);
+        }
+
+        page.extend(marker.stamp.map(|stamp| format!("i{STAMP_EPOCH}:{stamp}")));
+        pages.push(if page.is_empty() { position.clone() } else { format!("{position}{LIST}{}", page.join(",")) });
     }
-    (offset, metadata)
+    (offset, pages)
 }
 
 /// None: the metadata was written by a newer build.
@@ -139,11 +136,7 @@ mod tests {
         omitted.insert(RecordPosition { epoch: 6, byte: 900 }, RecordFault::Invalid);
         omitted.insert(RecordPosition { epoch: 7, byte: 0 }, RecordFault::TooLargeForProducer);
         omitted.insert(RecordPosition { epoch: 7, byte: 50 }, RecordFault::TooLargeForTopic);
-        let metadata = |upto: CommitPosition| {
-            let (_, mut metadata) = upto.to_offset();
-            omitted.write(upto, &mut metadata);
-            metadata
-        };
+        let metadata = |position| format_marker(CommitMarker { position, stamp: None }, &omitted).1.concat();
         assert_eq!(metadata(CommitPosition::whole(5)), "");
         let part = metadata(CommitPosition { epoch: 7, part: EpochPart::Bytes(50) });
         assert_eq!(part, "next-epoch-bytes=50;rejected=p7:0,i6:900");
@@ -163,34 +156,39 @@ mod tests {
         omitted.insert(RecordPosition { epoch: 6, byte: 900 }, RecordFault::Invalid);
 
         for (omitted, metadata) in [(OmittedRows::default(), ";rejected=i0:42"), (omitted, ";rejected=i6:900,i0:42")] {
-            assert_eq!(format_marker(marker, &omitted), (7, metadata.to_owned()));
+            assert_eq!(format_marker(marker, &omitted), (7, vec![metadata.to_owned()]));
             assert_eq!(parse_marker(7, metadata), Some((marker, omitted)));
         }
     }
 
     #[test]
-    fn truncated_list_is_detected_only_within_the_restored_epochs() {
-        for (rows, first_epoch, is_truncated) in [(1000, 7, true), (1000, 8, false), (100, 7, false), (0, 7, false)] {
+    fn long_list_continues_in_pages_until_the_restored_epochs_are_covered() {
+        let marker = CommitMarker { position: CommitPosition::whole(7), stamp: Some(42) };
+        for (rows, first_epoch, expected) in [(2000, 7, 2000), (2000, 8, 475), (100, 7, 100), (0, 7, 0)] {
             let mut omitted = OmittedRows::default();
             (0..rows).for_each(|byte| omitted.insert(RecordPosition { epoch: 7, byte }, RecordFault::Invalid));
 
-            let marker = CommitMarker { position: CommitPosition::whole(7), stamp: Some(42) };
-            let (offset, metadata) = format_marker(marker, &omitted);
-            let (_, listed) = parse_marker(offset, &metadata).expect("it reads back");
-            assert_eq!(listed.find_truncation(first_epoch).is_some(), is_truncated, "{rows} rows");
+            let (offset, pages) = format_marker(marker, &omitted);
+            let mut listed = OmittedRows::default();
+            for metadata in pages {
+                let (found, page) = parse_marker(offset, &metadata).expect("it reads back");
+                assert!(found == marker && metadata.len() < 4096, "{metadata}");
+
+                let may_continue = page.may_continue(first_epoch);
+                listed.extend(page);
+                if !may_continue {
+                    break;
+                }
+            }
+            assert_eq!(listed.0.len(), expected, "{rows} rows from epoch {first_epoch}");
         }
     }
 
     #[test]
-    fn oldest_rows_are_forgotten_but_never_an_uncommitted_one() {
+    fn only_rows_of_earlier_epochs_are_forgotten() {
         let mut omitted = OmittedRows::default();
-        let rows = |epoch| (0..1000).map(move |byte| RecordPosition { epoch, byte });
-        rows(7).chain(rows(8)).for_each(|row| omitted.insert(row, RecordFault::Invalid));
-        let mut metadata = String::new();
-        omitted.write(CommitPosition::whole(7), &mut metadata);
-        assert!(metadata.len() < 4096 && metadata.starts_with(";rejected=i7:999,"), "{metadata}");
-        omitted.committed(CommitPosition::whole(7));
-        let kept = |epoch| rows(epoch).filter(|row| omitted.fault(*row).is_some()).count();
-        assert_eq!((kept(7), kept(8)), (metadata.split(',').count(), 1000));
+        [7, 8].into_iter().for_each(|epoch| omitted.insert(RecordPosition { epoch, byte: 0 }, RecordFault::Invalid));
+        omitted.forget_before(8);
+        assert_eq!([7, 8].map(|epoch| omitted.has_epoch(epoch)), [false, true]);
     }
 }

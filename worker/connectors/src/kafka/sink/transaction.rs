@@ -2,10 +2,11 @@
 //! with the marker. Temporary errors are distinguished from those that the user must fix. `slot` decides the order of
 //! the requests. A record that the broker refuses fails its transaction; it is rejected, and the next attempt leaves it out.
 
-use super::super::client::{self, KafkaClientContext};
-use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity, marker_group};
+use super::super::client;
+use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity};
 use super::mark::{CommitMarker, CommitPosition, EpochPart};
-use super::omitted::{OmittedRows, RecordPosition, format_marker, parse_marker};
+use super::marker_group::MarkerGroup;
+use super::omitted::{OmittedRows, RecordPosition, format_marker};
 use super::producer::{KafkaPartitioner, number, partition_count, send};
 use super::record_fault::RecordFault;
 use super::spool::SpoolSegment;
@@ -13,7 +14,7 @@ use crate::RejectedRows;
 use crate::error::{Error, ErrorCode};
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata};
+use rdkafka::consumer::ConsumerGroupMetadata;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, Producer};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
@@ -88,8 +89,7 @@ impl TransactionalProducer {
 
         // Set explicitly, or the long retry backoff would also delay the discovery of new partition leaders.
         producer.set("topic.metadata.refresh.fast.interval.ms", "100");
-        consumer.set("group.id", marker_group(&whose.id)).set("isolation.level", "read_committed");
-        consumer.set("enable.auto.commit", "false");
+        consumer.set("isolation.level", "read_committed").set("enable.auto.commit", "false");
 
         TransactionalProducer {
             whose,
@@ -142,78 +142,45 @@ impl TransactionalProducer {
     /// Reads the commit marker, which records how far the rows are in Kafka; None: there is no marker.
     /// `segments`: the rows that are not known to be in Kafka.
     pub fn read_marker(&mut self, segments: &[Arc<SpoolSegment>]) -> Done<Option<CommitMarker>> {
-        // This consumer never subscribes; it only reads the group's committed offset.
-        let context = KafkaClientContext::new(self.whose.name.clone(), self.whose.now_ms);
-        let created = self.consumer_config.create_with_context(context);
-        let consumer: BaseConsumer<KafkaClientContext> =
-            created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
-        self.group = consumer.group_metadata();
+        let group = MarkerGroup::open(&self.whose, &self.consumer_config, 0)?;
+        self.group = group.describe();
+        let found = group.read()?;
+        drop(group);
+        let Some((marker, first_page)) = found else { return Ok(None) };
 
-        let mut wanted = TopicPartitionList::new();
-        wanted.add_partition(&self.whose.topic, 0);
-        let failed = |error: KafkaError| {
-            // The library delivers its error reports through `poll`.
-            while let Some(polled) = consumer.poll(Duration::ZERO) {
-                if let Err(error_report) = polled
-                    && let Some(code) = error_report.rdkafka_error_code()
-                {
-                    consumer.context().record_error(code, &error_report.to_string());
-                }
-            }
-            self.whose.failed(&error, consumer.context(), 0)
-        };
-
-        let found = consumer.committed_offsets(wanted, PIECE * 40).map_err(&failed)?;
-        let marker = found.find_partition(&self.whose.topic, 0);
-        let marker = marker.ok_or_else(|| {
-            KafkaSinkFailure::ForNow(format!(
-                "no answer from Kafka about the commit marker of transactional id `{}`",
-                self.whose.id
-            ))
-        })?;
-
-        marker.error().map_err(&failed)?;
-        match marker.offset() {
-            Offset::Offset(offset) => match parse_marker(offset, marker.metadata()) {
-                Some((mark, listed)) => {
-                    self.reject_again(&listed, segments).map_err(KafkaSinkFailure::Forever)?;
-                    self.last_marker = Some(mark);
-                    Ok(Some(mark))
-                }
-                None => {
-                    let group = marker_group(&self.whose.id);
-                    let metadata = marker.metadata();
-                    let what = format!(
-                        "group \"{group}\": offset {offset} has the metadata `{metadata}`, which this version \
-                                        of EdgeFlow does not know: the rows were written by a newer one"
-                    );
-                    Err(KafkaSinkFailure::Forever(Error::new(
-                        ErrorCode::Conflict,
-                        format!("{}: {what}", self.whose.name),
-                    )))
-                }
-            },
-            Offset::Invalid => Ok(None),
-            other => Err(KafkaSinkFailure::ForNow(format!(
-                "the commit marker of transactional id `{}` has the unexpected offset {other:?}",
-                self.whose.id
-            ))),
+        if let Some(oldest) = segments.first().filter(|_| self.rejected.has_table()) {
+            let listed = self.read_further_pages(marker, first_page, oldest.epoch)?;
+            self.reject_again(&listed, segments).map_err(KafkaSinkFailure::Forever)?;
         }
+        self.last_marker = Some(marker);
+        Ok(Some(marker))
+    }
+
+    /// Completes a marker's list of omitted rows, back to `first_epoch`.
+    fn read_further_pages(&self, marker: CommitMarker, mut listed: OmittedRows, first_epoch: u64) -> Done<OmittedRows> {
+        let mut may_continue = listed.may_continue(first_epoch);
+        let mut number = 0;
+
+        while may_continue {
+            number += 1;
+            let found = MarkerGroup::open(&self.whose, &self.consumer_config, number)?.read()?;
+            // A page with another marker is left from an earlier, longer list.
+            let Some((_, page)) = found.filter(|(of, _)| *of == marker) else { break };
+            may_continue = page.may_continue(first_epoch);
+            listed.extend(page);
+        }
+        Ok(listed)
+    }
+
+    /// Stops listing the rows that were omitted from earlier epochs, because the newest checkpoint no longer has them.
+    pub fn forget_omitted_rows(&mut self, first_restorable_epoch: u64) {
+        self.omitted.forget_before(first_restorable_epoch);
     }
 
     /// Reports the rows of `segments` that an earlier run of the job has left out, because the restored error table may
     /// lack them. `listed`: the rows that the commit marker lists.
     fn reject_again(&mut self, listed: &OmittedRows, segments: &[Arc<SpoolSegment>]) -> crate::error::Result<()> {
-        let truncation = segments.first().and_then(|first| listed.find_truncation(first.epoch));
-        if self.rejected.has_table() && truncation.is_some_and(|row| self.omitted.fault(row).is_none()) {
-            tracing::warn!(
-                "{}: the error table may lack rows that the broker refused just before the restart, because the \
-                 commit marker holds only the latest ones",
-                self.whose.place()
-            );
-        }
-
-        for segment in segments.iter().filter(|segment| self.rejected.has_table() && listed.has_epoch(segment.epoch)) {
+        for segment in segments.iter().filter(|segment| listed.has_epoch(segment.epoch)) {
             let mut row = RecordPosition { epoch: segment.epoch, byte: 0 };
             segment.each(|record| {
                 if let (Some(fault), None) = (listed.fault(row), self.omitted.fault(row)) {
@@ -249,13 +216,11 @@ impl TransactionalProducer {
         segments: &[Arc<SpoolSegment>],
         stop: &AtomicBool,
     ) -> Done<CommitPosition> {
-        let lost = || KafkaSinkFailure::ForNow(format!("the producer of `{}` is not ready", self.whose.id));
-        let producer = self.producer.take().ok_or_else(lost)?;
-        let group = self.group.take().ok_or_else(lost)?;
+        let producer = self.producer.take().ok_or_else(|| self.report_not_ready())?;
+        let group = self.group.take().ok_or_else(|| self.report_not_ready())?;
         let sent = self.send_rows(&producer, &group, skip, upto, segments, stop);
         let reached = sent.map_err(|failure| self.reject_refused(&producer, skip, segments).unwrap_or(failure))?;
-        let mark = self.stamp_marker(reached, segments);
-        let marker = self.marker(mark, &producer)?;
+        let marker = self.stamp_marker(reached, segments);
         let (producer, group) = self.send_marker(producer, group, marker, stop)?;
         #[expect(
             clippy::disallowed_methods,
@@ -264,7 +229,6 @@ impl TransactionalProducer {
         let began = Instant::now();
         insist(&self.whose, self.patience.commit, &producer, stop, || producer.commit_transaction(PIECE))?;
         self.ended_twice = began.elapsed() >= PROMPT;
-        self.omitted.committed(reached);
         if let Some(commits) = &mut self.loses_after {
             *commits = (*commits + 1) % 5;
             if *commits == 0 {
@@ -304,8 +268,36 @@ impl TransactionalProducer {
         *self.last_marker.insert(CommitMarker { position, stamp })
     }
 
-    fn marker(&self, mark: CommitMarker, producer: &BaseProducer<KafkaDeliveryReports>) -> Done<TopicPartitionList> {
-        let (offset, metadata) = format_marker(mark, &self.omitted);
+    /// Adds the marker to the transaction, with all pages of its list.
+    fn send_marker(
+        &self,
+        mut producer: BaseProducer<KafkaDeliveryReports>,
+        group: ConsumerGroupMetadata,
+        marker: CommitMarker,
+        stop: &AtomicBool,
+    ) -> Done<(BaseProducer<KafkaDeliveryReports>, ConsumerGroupMetadata)> {
+        let (offset, pages) = format_marker(marker, &self.omitted);
+        for (number, page) in pages.iter().enumerate().skip(1) {
+            let page_group = MarkerGroup::open(&self.whose, &self.consumer_config, number)?.describe();
+            let page_group = page_group.ok_or_else(|| self.report_not_ready())?;
+            let offsets = self.list_offset(offset, page, &producer)?;
+            producer = self.send_offset(producer, page_group, offsets, stop)?.0;
+        }
+
+        let offsets = self.list_offset(offset, &pages[0], &producer)?;
+        self.send_offset(producer, group, offsets, stop)
+    }
+
+    fn report_not_ready(&self) -> KafkaSinkFailure {
+        KafkaSinkFailure::ForNow(format!("the producer of `{}` is not ready", self.whose.id))
+    }
+
+    fn list_offset(
+        &self,
+        offset: i64,
+        metadata: &str,
+        producer: &BaseProducer<KafkaDeliveryReports>,
+    ) -> Done<TopicPartitionList> {
         let mut marker = TopicPartitionList::new();
         let mut partition = marker.add_partition(&self.whose.topic, 0);
         partition.set_offset(Offset::Offset(offset)).map_err(|e| producer.context().why(&self.whose, &e))?;
@@ -393,8 +385,8 @@ impl TransactionalProducer {
             let _ = producer.flush(PIECE);
             // Rows of a failed transaction are purged. The next call returns the actual cause without blocking.
             let purged = error.rdkafka_error_code() == Some(RDKafkaErrorCode::PurgeQueue);
-            let mark = self.stamp_marker(upto, segments);
-            let marker = self.marker(mark, producer)?;
+            let (offset, pages) = format_marker(self.stamp_marker(upto, segments), &self.omitted);
+            let marker = self.list_offset(offset, &pages[0], producer)?;
             let cause = if purged { producer.send_offsets_to_transaction(&marker, group, PIECE).err() } else { None };
             return Err(deliveries.why(&self.whose, &cause.unwrap_or(error)));
         }
@@ -406,10 +398,10 @@ impl TransactionalProducer {
         Ok(reached)
     }
 
-    /// Adds the offset that records the sink's progress to the transaction, on a separate thread. If the call does not
+    /// Adds a consumer group's offset to the transaction, on a separate thread. If the call does not
     /// return in time, thread and producer are abandoned: the next producer fences this one, and both end when
     /// librdkafka closes the idle connection ('connections.max.idle.ms').
-    fn send_marker(
+    fn send_offset(
         &self,
         producer: BaseProducer<KafkaDeliveryReports>,
         group: ConsumerGroupMetadata,

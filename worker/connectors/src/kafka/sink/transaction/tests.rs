@@ -3,6 +3,7 @@
 use super::super::refusal::{BATCH_BYTES, RetriableRejection};
 use super::super::spool::{KafkaSpool, SpooledBytes};
 use super::*;
+use crate::kafka::sink::omitted::parse_marker;
 use crate::kafka::sink::record::KafkaProducerRecord;
 use crate::rejected::tests::{place_with_error_table, taken};
 use ef_proto::connector::OnClientError;
@@ -156,8 +157,8 @@ fn checkpointed_row_above_the_producers_limit_is_left_out_and_reported_again_aft
     let expected = [(large.clone(), why.to_owned())];
     assert_eq!((producer.context().delivered(), taken(&slot.rejected)), (3, expected.to_vec()));
 
-    let marker = slot.marker(CommitMarker { position: reached, stamp: None }, producer).expect("a marker");
-    let (_, listed) = parse_marker(8, marker.elements()[0].metadata()).expect("it reads back");
+    let (_, pages) = format_marker(CommitMarker { position: reached, stamp: None }, &slot.omitted);
+    let (_, listed) = parse_marker(8, &pages[0]).expect("it reads back");
     let mut restored = transactions(&cluster, CommitTimeouts::default());
     for _ in 0..2 {
         restored.reject_again(&listed, &rows).expect("there is an error table");
