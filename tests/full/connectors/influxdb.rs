@@ -48,7 +48,7 @@ fn points_are_there_once_and_as_they_were_written() {
 #[test]
 fn influxdb_has_each_point_once_and_as_it_was_written() {
     let db = InfluxDbServer::start();
-    let texts = SpecialCharacterRows::write("influxdb", &db.address(), ", 'database' = 'test'");
+    let texts = SpecialCharacterRows::write("influxdb1", &db.address(), ", 'database' = 'test'");
     let found = db.query("SELECT n, a, b, s FROM texts").expect("it answers");
     texts.assert_stored(&found.iter().map(|row| row[1..].to_vec()).collect::<Vec<_>>());
     assert_eq!(db.query("SHOW MEASUREMENTS").expect("it answers"), [[json!("texts")]], "a text has become a line");

@@ -1,6 +1,6 @@
 //! Encodes a row in the line protocol: `measurement,tag=value field=1.5,other="text" 1700000000000`.
 //!
-//! Servers agree on commas, spaces, equals signs and quotes. A backslash in a tag is literal for InfluxDB and must be
+//! Servers agree on commas, spaces, equals signs and quotes. A backslash in a tag is literal for InfluxDB 1 and 2, and must be
 //! doubled for the others; for some servers a line break ends the line wherever it occurs. A value that the table's
 //! server would not read back unchanged is rejected.
 
@@ -86,7 +86,9 @@ impl RequestRowEncoder for LineProtocolEncoder {
         }
 
         // InfluxDB unescapes this name more than once: the point would get another name, or no query would find it.
-        if *server == Some(LineProtocolDialect::InfluxDb) && plain.contains(&b'\\') {
+        if matches!(server, Some(LineProtocolDialect::InfluxDb | LineProtocolDialect::InfluxDb1))
+            && plain.contains(&b'\\')
+        {
             let name = String::from_utf8_lossy(plain);
             return Err(format!(
                 "'measurement' is {name:?}, and InfluxDB cannot read a backslash at this position of a \
@@ -155,6 +157,8 @@ fn write_integer(value: impl itoa::Integer, out: &mut Vec<u8>) {
 
 const BACKSLASH: &str = "has a backslash, which servers read in different ways, expected the table option 'server' to specify \
      the kind of server";
+const VERSION: &str = "has a backslash that the versions of InfluxDB read in different ways, expected 'influxdb1', 'influxdb2' \
+     or 'influxdb3' as the table option 'server'";
 const LINE_END: &str =
     "has a line end, which not every server reads, expected the table option 'server' to specify the kind of server";
 const NEVER: &str = "has a line end, which this server cannot read";
@@ -166,20 +170,24 @@ fn write_plain(
     server: Option<LineProtocolDialect>,
     out: &mut Vec<u8>,
 ) -> std::result::Result<(), &'static str> {
+    use LineProtocolDialect::{InfluxDb, InfluxDb1, InfluxDb3, QuestDb};
+
     for (at, byte) in text.iter().enumerate() {
         match (byte, server) {
             (b'\\', None) => return Err(BACKSLASH),
-            (b'\\', Some(LineProtocolDialect::InfluxDb)) if at + 1 == text.len() => {
+            (b'\\', Some(InfluxDb | InfluxDb1 | InfluxDb3)) if at + 1 == text.len() => {
                 return Err("ends with a backslash, which InfluxDB cannot read");
             }
             // InfluxDB first splits a request into lines. In that step it mistakes this space for the end of the tags,
             // misreads the quotes after it, and ends the line inside a string.
-            (b'\\', Some(LineProtocolDialect::InfluxDb)) if text[at + 1] == b' ' => {
-                return Err("has a backslash before a space, which InfluxDB cannot read");
+            (b'\\', Some(InfluxDb | InfluxDb1)) if text[at + 1] == b' ' => {
+                return Err("has a backslash before a space, which InfluxDB 1 and 2 cannot read");
             }
-            (b'\\', Some(LineProtocolDialect::InfluxDb)) => {}
+            (b'\\', Some(InfluxDb)) if text[at + 1] == b'\\' || special.contains(&text[at + 1]) => return Err(VERSION),
+            (b'\\', Some(InfluxDb | InfluxDb1)) => {}
+            (b'\t', Some(InfluxDb3)) => return Err("has a tab, which InfluxDB 3 cannot read"),
             // Outside quotes, a carriage return ends the line just as a line feed does.
-            (b'\\', Some(_)) | (b'\n' | b'\r', Some(LineProtocolDialect::QuestDb)) => out.push(b'\\'),
+            (b'\\', Some(_)) | (b'\n' | b'\r', Some(QuestDb)) => out.push(b'\\'),
             (b'\n' | b'\r', None) => return Err(LINE_END),
             (b'\n' | b'\r', Some(_)) => return Err(NEVER),
             _ if special.contains(byte) => out.push(b'\\'),

@@ -31,7 +31,7 @@ const ORG: OptionSpec = OptionSpec::new("org", OptionSpec::TEXT, "Organization t
 const TOKEN: OptionSpec = OptionSpec::new("token", OptionSpec::SECRET, "API token.");
 const SERVER: OptionSpec = OptionSpec::new(
     "server",
-    "'influxdb', 'questdb' or 'victoriametrics'",
+    "'influxdb', 'influxdb1', 'influxdb2', 'influxdb3', 'questdb' or 'victoriametrics'",
     "Kind of server, which decides how backslashes in tags and line ends are written; if unset, values that \
      contain them are rejected.",
 );
@@ -121,6 +121,10 @@ pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result
         _ => None,
     })?;
     let token = TOKEN.secret(options)?;
+    if token.is_some() && common.login.is_some() {
+        return Err(TOKEN.error(options, "found 'token' and 'username', expected one of them"));
+    }
+
     let (path, query) = path(options, precision)?;
     Ok(InfluxDbOptions { common, measurement, tags, time, path, query, token, server, gzip })
 }
@@ -192,14 +196,21 @@ fn path(
 /// The database product whose variant of InfluxDB's line protocol is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineProtocolDialect {
+    /// Any version, so only what all of them read alike is written.
     InfluxDb,
+    /// Also version 2, which has the same parser.
+    InfluxDb1,
+    InfluxDb3,
     QuestDb,
     VictoriaMetrics,
 }
 
 impl LineProtocolDialect {
-    pub const NAMES: [(&str, LineProtocolDialect); 3] = [
+    pub const NAMES: [(&str, LineProtocolDialect); 6] = [
         ("influxdb", LineProtocolDialect::InfluxDb),
+        ("influxdb1", LineProtocolDialect::InfluxDb1),
+        ("influxdb2", LineProtocolDialect::InfluxDb1),
+        ("influxdb3", LineProtocolDialect::InfluxDb3),
         ("questdb", LineProtocolDialect::QuestDb),
         ("victoriametrics", LineProtocolDialect::VictoriaMetrics),
     ];

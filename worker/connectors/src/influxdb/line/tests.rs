@@ -195,7 +195,7 @@ proptest! {
     #[test]
     fn each_row_is_read_back_or_refused(
         rows in prop::collection::vec(row(), 1..20),
-        server in prop::sample::select(vec![None, Some("influxdb"), Some("questdb"), Some("victoriametrics")]),
+        server in prop::sample::select(vec![None, Some("influxdb"), Some("influxdb1"), Some("influxdb3"), Some("questdb"), Some("victoriametrics")]),
     ) {
         let (mut lines, schema) = lines(server);
         let (batch, mut out, mut sent) = (batch(&schema, &rows), Vec::new(), Vec::new());
@@ -206,7 +206,8 @@ proptest! {
                 Ok(()) => sent.push(expected(row)),
                 Err(what) => {
                     let texts = [row.tag.as_deref(), Some(row.odd.as_str()), row.s.as_deref()];
-                    let is_odd = texts.into_iter().flatten().any(|text| text.contains(['\\', '\n', '\r']));
+                    let is_odd = texts.into_iter().flatten().any(|text| text.contains(['\\', '\n', '\r']))
+                        || server == Some("influxdb3") && texts[..2].iter().flatten().any(|tag| tag.contains('\t'));
                     let is_finite = row.d.is_none_or(f64::is_finite);
                     let is_empty = expected(row).fields.is_empty();
                     prop_assert!(is_odd || !is_finite || is_empty, "{what}: {row:?}");
@@ -216,13 +217,18 @@ proptest! {
         }
         // Output written without a `'server'` option must be readable by all servers.
         let readers: &[&str] = match server {
-            Some("influxdb") => &["influxdb"],
-            Some("questdb") => &["questdb"],
+            Some("influxdb") => &["influxdb1", "influxdb3"],
+            Some("influxdb1") => &["influxdb1"],
+            Some("influxdb3") => &["influxdb3"],
             Some(_) => &["questdb"],
-            None => &["influxdb", "questdb"],
+            None => &["influxdb1", "influxdb3", "questdb"],
         };
         for reader in readers {
-            let escaped = (*reader == "influxdb").then_some(&b",= "[..]);
+            let escaped = match *reader {
+                "influxdb1" => Some(&b",= "[..]),
+                "influxdb3" => Some(&b",= \\"[..]),
+                _ => None,
+            };
             let mut parser = Parser { text: &out, at: 0, escaped };
             for point in &sent {
                 prop_assert_eq!(&parser.point(), point);
@@ -246,6 +252,8 @@ fn unencodable_value_is_reported_with_column_and_value() {
             "column `a ,=b`: \"a\\\\\" ends with a backslash",
         ),
         (Some("influxdb"), Row { tag: text("a\\ b"), ..plain.clone() }, "has a backslash before a space"),
+        (Some("influxdb"), Row { tag: text(r"\\host\share"), ..plain.clone() }, "'influxdb2' or 'influxdb3'"),
+        (Some("influxdb3"), Row { tag: text("a\tb"), ..plain.clone() }, "has a tab"),
         (Some("influxdb"), Row { tag: text("\n"), ..plain.clone() }, "column `tag`: \"\\n\" has a line end"),
         (None, Row { tag: text("\r"), ..plain.clone() }, "column `tag`: \"\\r\" has a line end"),
         (None, Row { n: None, ..plain.clone() }, "fields are all NULL is not"),

@@ -52,7 +52,12 @@ fn what_does_not_fit_is_refused_with_key_found_and_expected() {
         (with, &[("url", "http://h"), ("username", "u")], "option 'password' is missing"),
         (with, &[("url", "http://h"), ("measurement", "{x}")], "no column `x`"),
         (with, &[("url", "http://h"), ("measurement", "{v|yyyy}")], "expected a TIMESTAMP, DATE or TIME before '|'"),
-        (with, &[("url", "http://h"), ("server", "x")], "expected 'influxdb', 'questdb' or 'victoriametrics'"),
+        (with, &[("url", "http://h"), ("server", "x")], "expected 'influxdb', 'influxdb1', 'influxdb2', 'influxdb3'"),
+        (
+            with,
+            &[("url", "http://h"), ("token", "${secret:t}"), ("username", "u"), ("password", "${secret:p}")],
+            "found 'token' and 'username', expected one of them",
+        ),
         (with, &[("url", "http://h"), ("sink.batch.max-rows", "0")], "an integer greater than 0"),
         (with, &[("url", "http://h"), ("tag", "id")], "unknown option 'tag', did you mean 'tags'"),
     ] {
