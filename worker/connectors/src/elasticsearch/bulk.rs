@@ -19,8 +19,8 @@ use reqwest::header::HeaderMap;
 use serde_json::Value;
 
 /// `filter_path` makes the service omit the response fields that are not read here.
-const PATH: &str =
-    "/_bulk?filter_path=errors,items.*.status,items.*.error.type,items.*.error.reason,items.*.error.caused_by.reason";
+const PATH: &str = "/_bulk?filter_path=errors,items.*.status,items.*.failure_store,items.*.error.type,items.*.error.reason,\
+                    items.*.error.caused_by.reason";
 
 pub fn open(parsed: &ElasticsearchOptions, schema: &Schema, opening: &OpenContext<'_>) -> Result<Box<dyn Sink>> {
     let actions = BulkActionEncoder::new(parsed, &opening.table, schema)?;
@@ -47,6 +47,7 @@ impl Bulk {
     fn verdict(&self, item: &Value) -> StatusClass {
         let status = result(item)["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
         match status {
+            _ if is_in_failure_store(result(item)) => StatusClass::Refused,
             Some(StatusCode::NOT_FOUND) if item.get("delete").is_some() => StatusClass::Delivered,
             Some(StatusCode::CONFLICT) if item.get("create").is_some() => StatusClass::Delivered,
             Some(status) => self.classify(status, &result(item)["error"]),
@@ -88,11 +89,13 @@ impl WebService for Bulk {
             class => return ResponseVerdict::Whole(class, explanation(&parsed_body, answer)),
         }
 
-        if parsed_body["errors"] == Value::Bool(false) {
+        let items = parsed_body["items"].as_array();
+        let has_diverted = items.is_some_and(|items| items.iter().map(result).any(is_in_failure_store));
+        if parsed_body["errors"] == Value::Bool(false) && !has_diverted {
             return ResponseVerdict::Whole(StatusClass::Delivered, String::new());
         }
 
-        let Some(items) = parsed_body["items"].as_array().filter(|items| items.len() == rows.len()) else {
+        let Some(items) = items.filter(|items| items.len() == rows.len()) else {
             return ResponseVerdict::Whole(StatusClass::Again, "the server's answer is not a bulk response".into());
         };
 
@@ -115,6 +118,11 @@ impl WebService for Bulk {
 /// The result of an item like `{"index":{"status":201}}`, which is under the name of its action.
 fn result(item: &Value) -> &Value {
     item.as_object().and_then(|item| item.values().next()).unwrap_or(&Value::Null)
+}
+
+/// Whether a data stream has refused the document and kept it aside, which it reports as a success.
+fn is_in_failure_store(result: &Value) -> bool {
+    result["failure_store"] == "used"
 }
 
 /// Whether the error is about one index: it is missing, closed or read-only, or its name is invalid.
@@ -141,6 +149,10 @@ fn remedy(error: &Value) -> Option<&'static str> {
 
 /// The status and the error in the result of an item or a request, without secrets.
 fn explanation(result: &Value, answer: &WebResponse) -> String {
+    if is_in_failure_store(result) {
+        return "the data stream has refused the document, and its failure store has the reason".into();
+    }
+
     let error = &result["error"];
     let words = [&result["status"], &error["type"], &error["reason"], &error["caused_by"]["reason"]];
     let words = words.into_iter().filter(|word| !word.is_null());

@@ -69,6 +69,20 @@ fn refused_items_fail_the_job_or_are_counted_while_the_others_arrive() {
 }
 
 #[test]
+fn document_that_went_to_the_failure_store_is_a_rejected_row() {
+    let does = |_: usize, got: &ReceivedRequest| {
+        let mut items = vec![serde_json::json!({"index": {"status": 201}}); 5];
+        if got.line.contains("items.*.failure_store") {
+            items[2]["index"]["failure_store"] = "used".into();
+        }
+        MockResponse::Responds(200, "", serde_json::json!({"errors": false, "items": items}).to_string())
+    };
+    assert_eq!(write(does, &[("failure-handler", "ignore")]), (vec!["1 2 3 4 5".into()], 1, None));
+    let error = write(does, &[]).2.expect("it fails the job");
+    assert!(error.contains(r#""_id":"3"}}: the data stream has refused"#), "{error}");
+}
+
+#[test]
 fn non_bulk_response_is_not_a_delivery() {
     let (sent, _, error) =
         write(|_, _| MockResponse::Responds(200, "", "<html>".into()), &[("sink.bulk-flush.backoff.max-retries", "1")]);
