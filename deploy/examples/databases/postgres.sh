@@ -19,4 +19,4 @@ totals() { ask "SELECT count(*), sum(n) FROM $name"; }
 ask "CREATE TABLE $name (device text, n bigint, ts timestamp)"
 export EDGEFLOW_SECRET_PASSWORD="${PGPASSWORD:-none}"
 write "'connector' = 'postgres', 'url' = '$url', 'table-name' = '$name', 'username' = '$user',
-	'password' = '\${secret:password}', 'sink.delivery-guarantee' = 'exactly-once'"
+	'password' = '\${secret:password}'"

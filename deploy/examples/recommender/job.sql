@@ -15,7 +15,7 @@ SET 'table.exec.state.ttl' = '30 d';
 
 CREATE TABLE proposals (customer STRING, item STRING, items ARRAY<STRING>, PRIMARY KEY (customer) NOT ENFORCED) WITH (
   'connector' = 'redis', 'url' = '${redis}', 'mode' = 'string', 'format' = 'json', 'key.prefix' = 'for:', 'ttl' = '30 d',
-  'sink.buffer-flush.interval' = '50 ms');
+  'sink.delivery-guarantee' = 'at-least-once', 'sink.buffer-flush.interval' = '50 ms');
 
 INSERT INTO collected SELECT * FROM posted;
 

@@ -14,7 +14,7 @@ pub struct RedisSinkOptions {
     /// The PRIMARY KEY's columns, if a stream or channel needs them. The plan's sink lists them only for upserts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub primary_key: Vec<usize>,
-    /// `'key.from-primary-key'`: each value of the PRIMARY KEY has its own stream or channel.
+    /// Each value of the PRIMARY KEY has its own stream or channel.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub key_from_primary_key: bool,
     /// `'key.prefix'`: the text that precedes the key columns' values in the Redis key.

@@ -31,6 +31,7 @@ pub fn table(postgres: &PostgresDatabase, name: &str, columns: &str, more: &str)
 }
 
 const ONCE: &str = ", 'sink.delivery-guarantee' = 'exactly-once'";
+const AT_LEAST_ONCE: &str = ", 'sink.delivery-guarantee' = 'at-least-once'";
 
 /// Runs a job in a directory of its own, without restarts.
 fn run(sql: &str) -> FinishedRun {
@@ -77,7 +78,7 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
          CREATE TABLE sizes (n bigint PRIMARY KEY, devices bigint)",
     );
     // The sink of the second table repeats its upserts after a kill; that of the third table keeps deleting rows.
-    let few = ", 'sink.buffer-flush.max-rows' = '50'";
+    let few = &format!("{AT_LEAST_ONCE}, 'sink.buffer-flush.max-rows' = '50'");
     let sql = format!(
         "SET 'execution.checkpointing.interval' = '50 ms';
          CREATE TABLE src (id INT) WITH (
@@ -89,9 +90,9 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
          INSERT INTO counts SELECT device, COUNT(*), MAX(id) FROM numbered GROUP BY device;
          INSERT INTO sizes SELECT n, COUNT(*) FROM (SELECT COUNT(*) AS n FROM numbered GROUP BY device) GROUP BY n;",
         ROWS - 1,
-        table(postgres, "readings", "id INT, device INT", ONCE),
+        table(postgres, "readings", "id INT, device INT", ""),
         table(postgres, "counts", "device INT, n BIGINT, `last` INT, PRIMARY KEY (device) NOT ENFORCED", few),
-        table(postgres, "sizes", "n BIGINT, devices BIGINT, PRIMARY KEY (n) NOT ENFORCED", ONCE),
+        table(postgres, "sizes", "n BIGINT, devices BIGINT, PRIMARY KEY (n) NOT ENFORCED", ""),
     );
     let begin = |parallelism: u32| {
         let run = EfctlRun::sql(work, &sql).args(&["--state-dir", "state", "-p", &parallelism.to_string()]);

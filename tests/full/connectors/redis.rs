@@ -67,13 +67,14 @@ fn totals(redis: &TestRedisServer) -> String {
         redis,
         "counts",
         "device STRING, n BIGINT, most DOUBLE, PRIMARY KEY (device) NOT ENFORCED",
-        "'mode' = 'hash', 'key.prefix' = 'counts:', 'sink.buffer-flush.max-rows' = '50'",
+        "'mode' = 'hash', 'key.prefix' = 'counts:', 'sink.delivery-guarantee' = 'at-least-once',
+         'sink.buffer-flush.max-rows' = '50'",
     );
     let sizes = table(
         redis,
         "sizes",
         "n BIGINT, devices BIGINT, PRIMARY KEY (n) NOT ENFORCED",
-        "'mode' = 'string', 'key.prefix' = 'sizes:', 'sink.delivery-guarantee' = 'exactly-once'",
+        "'mode' = 'string', 'key.prefix' = 'sizes:'",
     );
     format!(
         "SET 'execution.checkpointing.interval' = '50 ms';
@@ -270,4 +271,49 @@ fn rejected_key_of_another_type_gets_no_ttl() {
     for key in ["before", "after"] {
         assert!(matches!(ask(&redis, &["TTL", key]), RespReply::Number(1..)), "{key}");
     }
+}
+
+#[test]
+fn composite_keys_stay_distinct_in_hashes_streams_and_lookups() {
+    let redis = start(None);
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let columns = "a STRING, b STRING, v INT, PRIMARY KEY (a, b) NOT ENFORCED";
+    let rows = "VALUES ('x:1', 'y', 1), ('x', '1:y', 2)";
+    let hashed = table(&redis, "hashed", columns, "'mode' = 'hash', 'key.prefix' = 'h:'");
+    let streamed = table(&redis, "streamed", columns, "'mode' = 'stream', 'key.prefix' = 's:'");
+
+    let sql = format!("{hashed} {streamed} INSERT INTO hashed {rows}; INSERT INTO streamed {rows};");
+    EfctlRun::sql(work.path(), &sql).done().success();
+    for prefix in ["h:", "s:"] {
+        let mut found = keys(&redis, prefix);
+        found.sort();
+        assert_eq!(found, [r"x:1\:y", r"x\:1:y"], "{prefix}");
+    }
+
+    std::fs::write(work.path().join("keys.csv"), "x:1,y\nx,1:y\n").expect("writable");
+    let sql = format!(
+        "{hashed} CREATE TABLE k (a STRING, b STRING, at AS PROCTIME())
+           WITH ('connector' = 'filesystem', 'path' = 'keys.csv', 'format' = 'csv');
+         SELECT v FROM k JOIN hashed FOR SYSTEM_TIME AS OF k.at AS h ON k.a = h.a AND k.b = h.b;"
+    );
+    assert_eq!(EfctlRun::sql(work.path(), &sql).args(&["-p", "1"]).done().success().stdout, "{\"v\":1}\n{\"v\":2}\n");
+}
+
+#[test]
+fn rows_that_are_too_many_for_a_manifest_are_written_after_a_restart() {
+    let redis = TestRedisServer::start(TestRedisOptions::default());
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let sql = format!(
+        "CREATE TABLE src (id INT, v STRING) WITH ('connector' = 'datagen', 'fields.v.length' = '20000',
+           'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '1000');
+         {} SET 'execution.checkpointing.interval' = '1 h'; INSERT INTO t SELECT * FROM src;",
+        table(&redis, "t", "id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED", "'mode' = 'string'")
+    );
+    let run = |parallelism| EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state", "-p", parallelism]).done();
+
+    ask(&redis, &["CONFIG", "SET", "maxmemory", "1"]);
+    assert!(run("1").stderr.contains("OOM command not allowed"));
+    ask(&redis, &["CONFIG", "SET", "maxmemory", "0"]);
+    run("2").success();
+    assert_eq!(ask(&redis, &["DBSIZE"]), RespReply::Number(1000));
 }

@@ -93,6 +93,11 @@ pub struct OpenTransaction {
 }
 
 impl OpenTransaction {
+    /// Sends a further statement, without waiting for it.
+    pub fn execute(&mut self, sql: &str) {
+        writeln!(self.input.as_mut().expect("still open"), "{sql};").expect("psql reads");
+    }
+
     pub fn commit(mut self) {
         self.input.take().expect("still open").write_all(b"COMMIT;\n").expect("psql reads");
         assert!(self.psql.wait().expect("psql ends").success());

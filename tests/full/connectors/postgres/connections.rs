@@ -1,6 +1,6 @@
 //! Connections to PostgreSQL: TLS, poolers, abandoned queries, and tables that were declared for Flink.
 
-use super::{ONCE, assert_fails, run, start, table};
+use super::{AT_LEAST_ONCE, ONCE, assert_fails, run, start, table};
 use ef_tests::servers::TestCertificates;
 use ef_tests::servers::pgbouncer::PgBouncer;
 use ef_tests::servers::postgres::PostgresDatabase;
@@ -37,6 +37,10 @@ fn given_certificate_is_accepted_and_a_wrong_one_fails_at_once() {
             None => assert_eq!(done.success().stdout, "{\"id\":7}\n"),
         }
     }
+
+    // This spelling of the loopback address counts as the name of another machine.
+    let remote = table(&plain.database, "t", "id INT", "").replace("127.0.0.1", "127.1");
+    assert_fails(&run(&format!("{remote} SELECT * FROM t;")), &["does not support TLS", "?sslmode=disable"]);
 }
 
 #[test]
@@ -56,7 +60,7 @@ fn sinks_and_lookups_work_through_a_pooler_and_leave_nothing_on_its_connections(
         table(pooled, "src", "id INT, at AS PROCTIME()", ", 'scan.fetch-size' = '30'"),
         table(pooled, "names", "id INT, name STRING", ""),
         table(pooled, "appended", "id INT", &format!("{few}{ONCE}")),
-        table(pooled, "upserted", "id INT, name STRING, PRIMARY KEY (id) NOT ENFORCED", few),
+        table(pooled, "upserted", "id INT, name STRING, PRIMARY KEY (id) NOT ENFORCED", &format!("{few}{AT_LEAST_ONCE}")),
         "INSERT INTO appended SELECT id FROM src;
          INSERT INTO upserted SELECT s.id, n.name FROM src s JOIN names FOR SYSTEM_TIME AS OF s.at AS n ON s.id = n.id;"
             .into(),

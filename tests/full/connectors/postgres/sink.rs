@@ -1,7 +1,8 @@
 //! The PostgreSQL sink: restored rows after a change of the job, rows that the server refuses, and tables that are not plain.
 
-use super::{ONCE, assert_fails, run, start, table, until_answer};
+use super::{AT_LEAST_ONCE, ONCE, assert_fails, run, start, table, until_answer};
 use ef_tests::EfctlRun;
+use ef_tests::fleet::station::copy_directory;
 use ef_tests::rows::directory;
 use ef_tests::servers::postgres::{PostgresDatabase, UNENCRYPTED};
 use ef_tests::table::objects;
@@ -53,6 +54,56 @@ fn restored_rows_keep_their_columns_and_key_when_the_job_changes() {
         until_answer(&mut running, postgres, "SELECT count(*) FROM t", "2");
         assert_eq!(postgres.ask("SELECT * FROM t ORDER BY 1"), "1|100|NULL\n2|200|NULL", "{after:?}");
     }
+}
+
+#[test]
+fn checkpoint_that_another_job_has_continued_is_refused_until_that_is_allowed() {
+    let postgres = &PostgresDatabase::create("rewound");
+    postgres.ask("CREATE TABLE t (a int)");
+    let job = |more| {
+        format!("{}{} INSERT INTO t SELECT a FROM src;", followed(postgres), table(postgres, "t", "a INT", more))
+    };
+    let copy_row = |work: &Path, sql: &str, value: u32, expected: &str| {
+        let mut running = start(work, sql);
+        postgres.ask(&format!("INSERT INTO src (a) VALUES ({value})"));
+        until_answer(&mut running, postgres, "SELECT string_agg(a::text, ' ' ORDER BY a) FROM t", expected);
+    };
+
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
+    let (first, second) = (first.path(), second.path());
+    copy_row(first, &job(""), 1, "1");
+    copy_directory(&first.join("state"), &second.join("state"));
+    copy_row(first, &format!("SET 'parallelism.default' = '3'; {}", job("")), 2, "1 2");
+
+    for _ in 0..2 {
+        let refused = start(second, &job("")).wait().expect("it ends");
+        assert_fails(&refused, &["already and would be written again", "'sink.allow-output-rewind'"]);
+    }
+    copy_row(second, &job(", 'sink.allow-output-rewind' = 'true'"), 3, "1 2 2 3");
+    copy_row(second, &job(""), 4, "1 2 2 3 4");
+}
+
+/// The trigger imitates TimescaleDB's limit on the tuples that a statement decompresses.
+#[test]
+fn batch_above_a_limit_of_the_server_is_split_and_a_single_row_fails_with_the_hint() {
+    let postgres = &PostgresDatabase::create("limited");
+    postgres.ask(
+        "CREATE TABLE src AS SELECT generate_series(1, 1000) AS id; CREATE TABLE t (id int PRIMARY KEY);
+         CREATE TABLE limits AS SELECT 100 AS most;
+         CREATE FUNCTION limited() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+           IF (SELECT count(*) FROM added) > (SELECT most FROM limits) THEN
+             RAISE 'too many tuples' USING ERRCODE = '53400', HINT = 'Raise the limit.';
+           END IF; RETURN NULL; END$$;
+         CREATE TRIGGER limited AFTER INSERT ON t REFERENCING NEW TABLE AS added EXECUTE FUNCTION limited()",
+    );
+    let sink = table(postgres, "t", "id INT, PRIMARY KEY (id) NOT ENFORCED", ", 'sink.on-client-error' = 'drop'");
+    let sql = format!("{}{sink} INSERT INTO t SELECT id FROM src;", table(postgres, "src", "id INT", ""));
+
+    run(&sql).success();
+    assert_eq!(postgres.ask("SELECT count(*) FROM t"), "1000");
+
+    postgres.ask("TRUNCATE t; UPDATE limits SET most = 0");
+    assert_fails(&run(&sql), &["too many tuples", "Raise the limit."]);
 }
 
 const ERRORS: &str = "CREATE TABLE errors (raw STRING, error STRING) WITH ('connector' = 'filesystem', 'path' = 'errors', 'format' = 'json');";
@@ -107,7 +158,8 @@ fn only_the_rows_at_fault_are_left_out_and_each_is_counted() {
     let rows: String = (0..1000).map(|id| format!("{{\"id\":{id},\"v\":{}}}\n", value(id))).collect();
     let (key, drop, keep) =
         (", PRIMARY KEY (id) NOT ENFORCED", ", 'sink.on-client-error' = 'drop'", ", 'error.table' = 'errors'");
-    for (key, guarantee, rule) in [("", "", keep), (key, ONCE, keep), (key, "", drop), ("", ONCE, drop), ("", ONCE, "")]
+    for (key, guarantee, rule) in
+        [("", AT_LEAST_ONCE, keep), (key, ONCE, keep), (key, AT_LEAST_ONCE, drop), ("", ONCE, drop), ("", ONCE, "")]
     {
         let work = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(work.path().join("in.ndjson"), &rows).expect("writable");
@@ -161,6 +213,11 @@ fn privileges_and_the_form_of_the_table_are_not_blamed_on_rows() {
         ))
     };
     let (key, counts) = (", PRIMARY KEY (id) NOT ENFORCED", "id, COUNT(*) FROM v GROUP BY id");
+    let denied = write("totals", key, counts);
+    assert_fails(&denied, &["cannot create the table of commit markers", "'at-least-once'"]);
+    let create = denied.stderr.split('`').find(|part| part.starts_with("CREATE TABLE")).expect("the remedy");
+    postgres.ask(&format!("{create}; GRANT SELECT, INSERT, UPDATE ON edgeflow_marks TO {UNENCRYPTED}"));
+
     write("totals", key, counts).success();
     write("guarded", "", "id, 0 FROM v").success();
     write("viewed", "", "id, 0 FROM v").success();

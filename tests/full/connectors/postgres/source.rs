@@ -8,6 +8,7 @@ use ef_tests::{shared, wait};
 use std::time::Duration;
 
 const FOLLOWS: &str = ", 'scan.interval' = '20 ms'";
+const FOLLOWS_IN_ORDER: &str = ", 'scan.interval' = '20 ms', 'scan.delay' = '0 s'";
 const KEYED: &str = "id BIGINT, PRIMARY KEY (id) NOT ENFORCED";
 const COPIED: &str = "SELECT count(*) FROM copied";
 
@@ -72,7 +73,7 @@ fn table_is_followed_by_its_time_and_never_by_its_device() {
     let columns = |key: &str| {
         format!("device INT, name STRING, ts TIMESTAMP_LTZ(3), id BIGINT, PRIMARY KEY ({key}) NOT ENFORCED")
     };
-    let mut running = start(work.path(), &copying(postgres, "t", &columns("device, ts"), FOLLOWS));
+    let mut running = start(work.path(), &copying(postgres, "t", &columns("device, ts"), FOLLOWS_IN_ORDER));
     for hour in 0..3 {
         add(hour);
         until_answer(&mut running, postgres, COPIED, &(3 * (hour + 1)).to_string());
@@ -102,7 +103,7 @@ fn newest_rows_of_a_column_that_is_not_unique_are_read_once_despite_kills() {
         ("keyless", "keyless", "id BIGINT", "batch", ["(5, 1), (5, 1)", "(5, 1)", "(4, 1), (5, 2)", "(1, 3)"]),
     ] {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let sql = copying(postgres, followed, columns, &format!("{FOLLOWS}, 'scan.column' = '{scan_column}'"));
+        let sql = copying(postgres, followed, columns, &format!("{FOLLOWS_IN_ORDER}, 'scan.column' = '{scan_column}'"));
 
         for steps_before_kill in steps.chunks(2) {
             let mut running = start(work.path(), &sql);
@@ -129,7 +130,7 @@ fn writers_are_awaited_whichever_table_they_name() {
     for (followed, written) in [("outer_view", "t"), ("t", "part"), ("called", "t")] {
         let work = tempfile::tempdir().expect("a temporary directory");
         postgres.ask("TRUNCATE t; INSERT INTO t VALUES (1), (2)");
-        let mut running = start(work.path(), &copying(postgres, followed, KEYED, FOLLOWS));
+        let mut running = start(work.path(), &copying(postgres, followed, KEYED, FOLLOWS_IN_ORDER));
         until_answer(&mut running, postgres, "SELECT min(id) FROM copied", "1");
         let late = postgres.begin(&format!("INSERT INTO {written} VALUES (3)"));
         postgres.ask("INSERT INTO t VALUES (4), (5)");
@@ -226,18 +227,43 @@ fn row_from_the_future_does_not_hide_the_next_rows() {
 }
 
 #[test]
-fn following_the_watermark_column_without_a_key_warns_of_missed_rows() {
-    let postgres = &PostgresDatabase::create("keyless");
-    postgres.ask("CREATE TABLE t (id bigserial, ts timestamp); INSERT INTO t (ts) VALUES ('2026-01-01')");
-    let columns = "id BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '1' MINUTE";
+fn row_whose_time_is_the_start_of_an_older_transaction_is_read() {
+    let postgres = &PostgresDatabase::create("older");
+    postgres.ask("CREATE ROLE observer LOGIN");
 
-    for (option, is_warned) in [("", true), (", 'scan.column' = 'id'", false)] {
+    for constraint in ["PRIMARY KEY", "NOT NULL"] {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let mut running = start(work.path(), &copying(postgres, "t", columns, &format!("{FOLLOWS}{option}")));
+        postgres.ask(&format!(
+            "DROP TABLE IF EXISTS t; CREATE TABLE t (id bigint, ts timestamptz {constraint} DEFAULT now());
+             GRANT SELECT ON t TO observer; INSERT INTO t VALUES (1)"
+        ));
+        // This role may not see what the sessions of other roles do.
+        let sql = copying(postgres, "t", "id BIGINT, ts TIMESTAMP_LTZ(6), PRIMARY KEY (ts) NOT ENFORCED", FOLLOWS);
+        let mut running = start(work.path(), &sql.replacen("'username' = 'postgres'", "'username' = 'observer'", 1));
         until_answer(&mut running, postgres, COPIED, "1");
 
-        let log = running.logged();
-        assert_eq!(log.contains("rows are followed by"), is_warned, "{log}");
+        let mut older = postgres.begin("SELECT 1");
+        postgres.ask("INSERT INTO t VALUES (3)");
+        postgres.ask("INSERT INTO t VALUES (4)");
+        wait::lasting(Duration::from_millis(500));
+        older.execute("INSERT INTO t VALUES (2)");
+        older.commit();
+
+        until_answer(&mut running, postgres, "SELECT max(id) FROM copied", "4");
+        assert_eq!(postgres.ask("SELECT id FROM copied ORDER BY 1"), "1\n2\n3\n4", "{constraint}");
+    }
+}
+
+#[test]
+fn column_whose_order_the_server_does_not_guarantee_needs_a_delay() {
+    let postgres = &PostgresDatabase::create("unordered");
+    postgres.ask(
+        "CREATE TABLE t (id bigserial, given timestamptz, local timestamp DEFAULT now(),
+           cached int GENERATED ALWAYS AS IDENTITY (CACHE 5))",
+    );
+    for (column, reason) in [("given", "neither a sequence nor now()"), ("local", "summer time"), ("cached", "CACHE")] {
+        let sql = copying(postgres, "t", "id BIGINT", &format!("{FOLLOWS}, 'scan.column' = '{column}'"));
+        assert_fails(&run(&sql), &["option 'scan.delay' is missing", reason]);
     }
 }
 
@@ -263,7 +289,7 @@ fn every_row_of_an_ordinary_table_is_read_once() {
         found.sort();
         assert_eq!(found, (1..=9).map(|id| format!("{{\"id\":{id}}}")).collect::<Vec<_>>(), "{ddl}");
     }
-    let by_holes = format!("{FOLLOWS}, 'scan.column' = 'holes'");
+    let by_holes = format!("{FOLLOWS_IN_ORDER}, 'scan.column' = 'holes'");
     assert_fails(&run(&copying(postgres, "v", "id BIGINT", &by_holes)), &["has NULL in `holes`"]);
 }
 

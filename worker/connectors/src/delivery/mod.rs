@@ -14,8 +14,12 @@
 
 #[cfg(any(feature = "redis", feature = "http"))]
 mod batch;
+#[cfg(any(feature = "redis", feature = "http"))]
+pub(super) mod composite_key;
 #[cfg(feature = "http")]
 mod halving;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(super) mod held_rows;
 #[cfg_attr(
     not(feature = "http"),
     allow(dead_code, reason = "without this feature, options are only validated by the planner")

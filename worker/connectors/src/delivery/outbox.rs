@@ -126,7 +126,7 @@ impl<P: DeliveryPayload> DeliveryQueue<P> {
     }
 
     /// Queues payloads restored from a checkpoint, without blocking. Called before any other payload is queued.
-    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis sinks keep rows in checkpoints"))]
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL sinks queue without a bound"))]
     pub fn preload(&self, parcels: Vec<P>) {
         let mut state = lock(&self.shared.state);
         state.open += parcels.len();

@@ -1,6 +1,7 @@
 //! The id of a document, from the values of the table's PRIMARY KEY.
 
 use super::options::DocumentIdFormat;
+use crate::delivery::composite_key::escape_key_part;
 use crate::expr::write_float;
 use crate::format::encode::text::PlainTextFormatter;
 use crate::format::encode::view::{TypedColumnView, TypedValuesView};
@@ -40,29 +41,13 @@ impl DocumentIdEncoder {
 }
 
 /// Joins the key values. A delimiter within a value is escaped with a backslash, so that two keys never have the same id.
-fn escaped(mut values: Vec<String>, delimiter: &str) -> String {
-    let value_count = values.len();
-    if value_count > 1 {
-        for (index, value) in values.iter_mut().enumerate() {
-            if index + 1 < value_count && overlaps_next_delimiter(value, delimiter) {
-                *value = escape_each_character(value, delimiter);
-            } else if value.contains('\\') || value.contains(delimiter) {
-                *value = value.replace('\\', "\\\\").replace(delimiter, &format!("\\{delimiter}"));
-            }
-        }
+fn escaped(values: Vec<String>, delimiter: &str) -> String {
+    if values.len() == 1 {
+        return values.concat();
     }
-    values.join(delimiter)
-}
-
-/// Whether the delimiter after the value could be taken to begin within it, as `__` after `a_`.
-fn overlaps_next_delimiter(value: &str, delimiter: &str) -> bool {
-    let mut splits = delimiter.char_indices().skip(1).map(|(offset, _)| delimiter.split_at(offset));
-    splits.any(|(head, tail)| value.ends_with(head) && delimiter.starts_with(tail))
-}
-
-fn escape_each_character(value: &str, delimiter: &str) -> String {
-    let needs_escape = |character: char| character == '\\' || delimiter.contains(character);
-    value.chars().flat_map(|character| needs_escape(character).then_some('\\').into_iter().chain([character])).collect()
+    let parts =
+        values.iter().enumerate().map(|(index, value)| escape_key_part(value, delimiter, index + 1 == values.len()));
+    parts.collect::<Vec<_>>().join(delimiter)
 }
 
 /// A value as Java's `toString` writes it. None: that is the value's plain text.

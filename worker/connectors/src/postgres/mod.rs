@@ -26,11 +26,13 @@ const INFO: ConnectorInfo = ConnectorInfo {
     guarantees: &[
         &Guarantee::source(
             SinkGuarantee::ExactlyOnce,
-            "a sequence fills `'scan.column'`, or `'scan.delay'` is long enough",
+            "a sequence or `now()` fills `'scan.column'`, or `'scan.delay'` is long enough",
         ),
-        &Guarantee::sink(SinkGuarantee::AtLeastOnce, "without a PRIMARY KEY").with_remedy(USE_TRANSACTIONS),
-        &Guarantee::sink(SinkGuarantee::Idempotent, "with a PRIMARY KEY").with_remedy(USE_TRANSACTIONS),
-        &Guarantee::sink(SinkGuarantee::ExactlyOnce, "`'sink.delivery-guarantee' = 'exactly-once'`"),
+        &Guarantee::sink(SinkGuarantee::ExactlyOnce, "the default"),
+        &Guarantee::sink(SinkGuarantee::Idempotent, "`'at-least-once'` with a PRIMARY KEY")
+            .with_remedy(USE_TRANSACTIONS),
+        &Guarantee::sink(SinkGuarantee::AtLeastOnce, "`'at-least-once'` without a PRIMARY KEY")
+            .with_remedy(USE_TRANSACTIONS),
     ],
     ..ConnectorInfo::new(
         "postgres",
@@ -77,12 +79,9 @@ impl Connector for PostgresConnector {
         let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         let keyed = !table.primary_key.is_empty();
-        let mut text = settings.describe();
-        let mut identity = String::new();
-        if settings.sink.exactly_once {
-            text += &format!(", marks in {}", settings.sink.marks);
-            identity = settings.identity();
-        }
+        // Jobs with the same text write to the same table, whatever their guarantees are.
+        let text = settings.describe();
+        let identity = if settings.sink.exactly_once { settings.identity() } else { String::new() };
 
         let guarantee = match (settings.sink.exactly_once, keyed) {
             (true, _) => SinkGuarantee::ExactlyOnce,
@@ -127,7 +126,9 @@ impl Connector for PostgresConnector {
     #[cfg(feature = "postgres")]
     fn open_sink(&self, arguments: crate::connector::SinkArguments<'_>) -> crate::error::Result<Box<dyn crate::Sink>> {
         let crate::connector::SinkArguments { mut opening, sink, schema, restore, .. } = arguments;
-        let settings = PostgresSettings::parse(&opening.table, &mut opening.options)?;
+        let mut settings = PostgresSettings::parse(&opening.table, &mut opening.options)?;
+        // The guarantee in force is the one that the plan shows, whichever release has made it.
+        settings.sink.exactly_once = sink.connector.guarantee() == SinkGuarantee::ExactlyOnce;
         Ok(Box::new(run::PostgresSink::open(&settings, sink, schema, opening.place, &restore)?))
     }
 

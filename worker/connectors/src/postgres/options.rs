@@ -40,15 +40,22 @@ const FLUSH_BYTES: OptionSpec =
 const FLUSH_MS: OptionSpec = OptionSpec::new(
     "sink.buffer-flush.interval",
     "a duration like '1 s'",
-    "Maximum time before a batch is flushed. With 0, only the other limits and checkpoints flush it.",
+    "Maximum time before a batch is flushed with `at-least-once`. With 0, only the other limits and checkpoints flush it.",
 )
 .or("1 s");
 const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
-    "'at-least-once' or 'exactly-once'",
-    "With `exactly-once`, rows are written after their checkpoint completes, in one transaction with a commit marker.",
+    "'exactly-once' or 'at-least-once'",
+    "With `exactly-once`, rows are written after their checkpoint completes, in one transaction with a commit marker. With \
+     `at-least-once`, they are written sooner, and again after a crash.",
 )
-.or("at-least-once");
+.or("exactly-once");
+const ALLOW_REWIND: OptionSpec = OptionSpec::new(
+    "sink.allow-output-rewind",
+    OptionSpec::FLAG,
+    "Whether a job restored from an old checkpoint may insert rows a second time into a table without a PRIMARY KEY.",
+)
+.or("false");
 const MARKS: OptionSpec = OptionSpec::new(
     "sink.marks-table",
     "the name of a table",
@@ -81,9 +88,9 @@ const SCAN_INTERVAL: OptionSpec = OptionSpec::new(
 const SCAN_DELAY: OptionSpec = OptionSpec::new(
     "scan.delay",
     "a duration like '10 s'",
-    "Delay before new rows are read, to allow for transactions that commit out of order.",
-)
-.or("0 s");
+    "Delay before new rows are read, to allow for rows that are committed out of order. Required unless a sequence or \
+     `now()` fills `scan.column`.",
+);
 const FETCH: OptionSpec =
     OptionSpec::new("scan.fetch-size", OptionSpec::NUMBER, "Number of rows fetched at a time; 0 selects the default.")
         .or("5000");
@@ -130,6 +137,7 @@ pub const ALL: &[&OptionSpec] = &[
     &FLUSH_BYTES,
     &FLUSH_MS,
     &GUARANTEE,
+    &ALLOW_REWIND,
     &MARKS,
     &RETRIES,
     &NAMES.refusal,
@@ -196,6 +204,7 @@ pub struct SinkSettings {
     /// Flush interval. 0: rows are not flushed by time.
     pub flush_interval_ms: u64,
     pub exactly_once: bool,
+    pub allows_rewind: bool,
     pub marks: TableName,
     pub max_retries: Option<u32>,
     pub on_client_error: OnClientError,
@@ -214,7 +223,8 @@ pub struct ScanSettings {
     pub column: Option<String>,
     /// Poll interval. None: the table is read once.
     pub interval_ms: Option<u64>,
-    pub delay_ms: u64,
+    /// The longest time from assigning a value of the scan column to committing its row. None: the user has not stated it.
+    pub delay_ms: Option<u64>,
     pub fetch_rows: usize,
     pub on_reset: OnScanReset,
     /// Only rows whose value in this column is within this range are read.
@@ -249,6 +259,7 @@ impl PostgresSettings {
                 "exactly-once" => Some(true),
                 _ => None,
             })?,
+            allows_rewind: ALLOW_REWIND.flag(options)?,
             marks: name.beside(&MARKS.text(options)?),
             max_retries: RETRIES.read(options, |text| text.trim().parse().ok())?,
             on_client_error: OnClientError::parse(options)?,
@@ -264,7 +275,7 @@ impl PostgresSettings {
             is_snapshot,
             column: SCAN_COLUMN.read(options, |text| Some(text.to_owned()))?,
             interval_ms: SCAN_INTERVAL.read(options, time)?.or(is_snapshot.then_some(SNAPSHOT_INTERVAL_MS)),
-            delay_ms: SCAN_DELAY.duration_ms(options)?,
+            delay_ms: SCAN_DELAY.read(options, parse_duration_ms)?,
             fetch_rows: FETCH.limit(options, |text| text.trim().parse::<u32>().ok().map(u64::from))? as usize,
             on_reset: ON_RESET.choice(
                 options,
@@ -342,7 +353,9 @@ impl PostgresServerOptions {
 
         let parsed = PostgresUrl::parse(&url).map_err(|expected| options.unaccepted(URL.name, &url, &expected))?;
         let ca = CA.template(options)?;
-        let implied = if ca.is_some() { PostgresSslMode::VerifyFull } else { PostgresSslMode::Prefer };
+        // An optional check protects nothing on a network, where an impostor can answer that it has no TLS.
+        let is_verified = ca.is_some() || !parsed.is_loopback();
+        let implied = if is_verified { PostgresSslMode::VerifyFull } else { PostgresSslMode::Prefer };
         let ssl_mode = parsed.ssl_mode.unwrap_or(implied);
         if ca.is_some() && matches!(ssl_mode, PostgresSslMode::Disable | PostgresSslMode::Prefer) {
             let what = "option 'tls.ca.pem' is given, and 'url' has no '?sslmode=verify-full'";
@@ -398,9 +411,28 @@ mod tests {
     fn defaults_are_those_that_the_manual_shows() {
         let settings = parse(&[]).expect("complete");
         assert_eq!((settings.sink.flush_rows, settings.sink.flush_bytes), (5000, 1 << 20));
-        assert!(!settings.sink.exactly_once && settings.scan.interval_ms.is_none());
+        assert!(settings.sink.exactly_once && settings.scan.interval_ms.is_none());
         assert_eq!(settings.sink.marks.to_string(), "\"edgeflow_marks\"");
         assert_eq!(settings.describe(), "postgres 'db:5432/plant' \"readings\"");
+    }
+
+    #[test]
+    fn server_on_another_machine_is_verified_unless_the_url_opts_out() {
+        use PostgresSslMode::{Disable, Prefer, VerifyFull};
+
+        for (address, expected) in [
+            ("db/plant", VerifyFull),
+            ("10.0.0.1/plant?ssl=false", VerifyFull),
+            ("localhost.example.com/plant", VerifyFull),
+            ("db/plant?sslmode=prefer", Prefer),
+            ("db/plant?sslmode=disable", Disable),
+            ("localhost/plant", Prefer),
+            ("127.0.0.1:5433/plant", Prefer),
+            ("[::1]/plant", Prefer),
+        ] {
+            let settings = parse(&[("url", &format!("postgresql://{address}"))]).expect(address);
+            assert_eq!(settings.server.ssl_mode, expected, "{address}");
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Parses the URL of a PostgreSQL server, as libpq and the JDBC driver write it.
 
+use std::net::IpAddr;
+
 /// Whether a connection to PostgreSQL is encrypted, and how the server's certificate is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PostgresSslMode {
@@ -60,6 +62,11 @@ impl PostgresUrl {
             parsed.set(name, value)?;
         }
         Ok(parsed)
+    }
+
+    /// Whether the server is on this machine, so that connections cross no network.
+    pub fn is_loopback(&self) -> bool {
+        self.host.eq_ignore_ascii_case("localhost") || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     }
 
     fn address(url: &str) -> Option<PostgresUrl> {

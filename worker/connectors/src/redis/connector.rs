@@ -13,9 +13,9 @@ const INFO: ConnectorInfo = ConnectorInfo {
     options: OPTIONS,
     features: &["redis"],
     guarantees: &[
-        &Guarantee::sink(SinkGuarantee::Idempotent, "strings and hashes")
+        &Guarantee::sink(SinkGuarantee::ExactlyOnce, "the default for strings and hashes"),
+        &Guarantee::sink(SinkGuarantee::Idempotent, "strings and hashes with `'at-least-once'`")
             .with_remedy("set `'sink.delivery-guarantee' = 'exactly-once'`"),
-        &Guarantee::sink(SinkGuarantee::ExactlyOnce, "`'sink.delivery-guarantee' = 'exactly-once'`"),
         &Guarantee::sink(SinkGuarantee::AtLeastOnce, "streams and channels"),
     ],
     ..ConnectorInfo::new(
@@ -69,7 +69,7 @@ impl Connector for RedisConnector {
         let crate::connector::SinkArguments { opening, sink, schema, restore, .. } = arguments;
         let SinkConnector::Redis(options) = &sink.connector else { return Err(opening.report_bad_plan()) };
 
-        Ok(Box::new(super::sink::RedisSinkWriter::open(options, sink, schema, opening.place, restore.blobs)?))
+        Ok(Box::new(super::sink::RedisSinkWriter::open(options, sink, schema, opening.place, &restore)?))
     }
 
     #[cfg(feature = "redis")]

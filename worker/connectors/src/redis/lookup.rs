@@ -6,6 +6,7 @@
 //!
 //! Each subtask has one connection. After a failure it reconnects for the next attempt.
 
+use super::key::RedisKeyLayout;
 use crate::error::{ErrorCode, Result};
 use crate::lookup::rounds::{self, BatchLookupServer};
 use crate::lookup::{LookupChannels, RawLookupValue};
@@ -23,7 +24,8 @@ const SKIPPED_CHECKS: u32 = 1000;
 struct Redis {
     dialler: RedisDialler,
     connection: Option<Connection>,
-    options: RedisLookupOptions,
+    mode: RedisLookupMode,
+    key: RedisKeyLayout,
     /// The hash fields to read.
     fields: Vec<String>,
     checks_to_skip: u32,
@@ -40,7 +42,12 @@ pub(super) fn driver(
     let redis = Redis {
         dialler: RedisDialler::new(&options.server, place)?,
         connection: None,
-        options: options.clone(),
+        mode: options.mode,
+        key: RedisKeyLayout::new(
+            &options.key_prefix,
+            &options.key_separator,
+            spec.keys.iter().map(|key| &key.field.ty),
+        ),
         fields: spec.values().fields.iter().map(|field| field.name.clone()).collect(),
         checks_to_skip: 0,
     };
@@ -49,16 +56,12 @@ pub(super) fn driver(
 
 impl BatchLookupServer for Redis {
     fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<RawLookupValue>, AttemptError> {
-        let names: Vec<String> = keys.iter().map(|key| self.name(key)).collect();
+        let names: Vec<String> = keys.iter().map(|key| self.key.format(key)).collect();
         self.attempt(&names)
     }
 }
 
 impl Redis {
-    fn name(&self, key: &[String]) -> String {
-        format!("{}{}", self.options.key_prefix, key.join(&self.options.key_separator))
-    }
-
     /// Makes one attempt. A connection that has failed is not reused.
     fn attempt(&mut self, names: &[String]) -> std::result::Result<Vec<RawLookupValue>, AttemptError> {
         let mut connection = match self.connection.take() {
@@ -67,7 +70,7 @@ impl Redis {
         };
         let found = self.fetch(&mut connection, names).map_err(|error| self.dialler.sort(&error))?;
 
-        if self.options.mode == RedisLookupMode::String && found.contains(&RawLookupValue::Missing) {
+        if self.mode == RedisLookupMode::String && found.contains(&RawLookupValue::Missing) {
             let missing = names.iter().zip(&found).filter(|(_, raw)| **raw == RawLookupValue::Missing);
             self.check_types(&mut connection, missing.map(|(name, _)| name).collect())?;
         }
@@ -115,7 +118,7 @@ impl Redis {
     }
 
     fn fetch(&self, connection: &mut Connection, names: &[String]) -> RedisResult<Vec<RawLookupValue>> {
-        match self.options.mode {
+        match self.mode {
             RedisLookupMode::String => {
                 let values: Vec<Option<Vec<u8>>> = redis::cmd("MGET").arg(names).query(connection)?;
                 Ok(values

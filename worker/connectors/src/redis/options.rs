@@ -25,9 +25,12 @@ const COMMAND: OptionSpec =
 const REQUEST: OptionSpec = OptionSpec { name: "request.timeout", help: "The same as command.timeout.", ..COMMAND };
 const KEY_PREFIX: OptionSpec =
     OptionSpec::new("key.prefix", OptionSpec::TEXT, "Prefix of each Redis key, before the PRIMARY KEY values.").or("");
-const KEY_SEPARATOR: OptionSpec =
-    OptionSpec::new("key.separator", OptionSpec::TEXT, "Separator between the PRIMARY KEY values in a Redis key.")
-        .or(":");
+const KEY_SEPARATOR: OptionSpec = OptionSpec::new(
+    "key.separator",
+    "text that is not empty and has no backslash",
+    "Separator between the PRIMARY KEY values in a Redis key.",
+)
+.or(":");
 const FORMAT: OptionSpec = OptionSpec {
     required: false,
     help: "Format that encodes the whole row as the Redis value; if unset, a string is the only non-key column.",
@@ -86,7 +89,9 @@ pub(super) fn parse_server_options(options: &mut TableOptions) -> Result<RedisSe
 
 /// Parses `'key.prefix'` and `'key.separator'`.
 pub(super) fn parse_key_layout(options: &mut TableOptions) -> Result<(String, String), OptionError> {
-    Ok((KEY_PREFIX.text(options)?, KEY_SEPARATOR.text(options)?))
+    let separator =
+        KEY_SEPARATOR.get(options, |text| (!text.is_empty() && !text.contains('\\')).then(|| text.to_owned()))?;
+    Ok((KEY_PREFIX.text(options)?, separator))
 }
 
 /// Parses `redis://host[:port][/database]`.

@@ -1,8 +1,9 @@
 //! Encodes a row as Redis commands.
 
 use super::command::{begin, word};
+use super::key::RedisKeyLayout;
 use super::pending::RedisCommandBuffer;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::format::encode::text::PlainTextFormatter;
 use crate::format::encode::view::TypedColumnView;
 use crate::format::encode::{RowEncoder, encoder, row_kinds};
@@ -14,7 +15,8 @@ use ef_proto::schema::{RowKind, Schema};
 pub struct RedisRowEncoder {
     mode: RedisMode,
     texts: PlainTextFormatter,
-    key: Key,
+    key: RedisKeyLayout,
+    key_columns: Vec<usize>,
     /// The columns that are written as fields, with their names.
     fields: Vec<(usize, Vec<u8>)>,
     encoder: Option<Box<dyn RowEncoder>>,
@@ -23,12 +25,6 @@ pub struct RedisRowEncoder {
     maxlen: Option<Vec<u8>>,
     changelog: bool,
     scratch: Scratch,
-}
-
-/// How a row's Redis key is built: a fixed name, or a prefix followed by column values.
-enum Key {
-    Fixed(Vec<u8>),
-    Columns { prefix: Vec<u8>, separator: Vec<u8>, columns: Vec<usize> },
 }
 
 /// Buffers for encoding one row as Redis commands, reused between rows.
@@ -69,23 +65,30 @@ impl RedisRowEncoder {
         keys: &[usize],
         changelog: bool,
     ) -> Result<RedisRowEncoder> {
-        let key = match &options.key {
-            Some(key) => Key::Fixed(format!("{}{key}", options.key_prefix).into_bytes()),
-            None => Key::Columns {
-                prefix: options.key_prefix.clone().into_bytes(),
-                separator: options.key_separator.clone().into_bytes(),
-                columns: if options.key_from_primary_key { options.primary_key.clone() } else { keys.to_vec() },
-            },
+        let key_columns = match options.key {
+            Some(_) => Vec::new(),
+            None if options.key_from_primary_key => options.primary_key.clone(),
+            None => keys.to_vec(),
         };
+        let prefix = format!("{}{}", options.key_prefix, options.key.as_deref().unwrap_or_default());
+        let key =
+            RedisKeyLayout::new(&prefix, &options.key_separator, key_columns.iter().map(|at| &schema.fields[*at].ty));
 
         // A stream entry holds the whole row; the other modes omit the columns that are in the Redis key.
         let keys = if options.mode.upserts() { keys } else { options.primary_key.as_slice() };
         let is_field = |at: usize| options.mode == RedisMode::Stream || !keys.contains(&at);
         let fields = schema.fields.iter().enumerate().filter(|(at, _)| is_field(*at));
+        if options.mode == RedisMode::Pubsub && format.is_none() && fields.clone().count() > 1 {
+            let what = "a Redis message without a 'format' would join several columns without a separator; replace the job, so \
+                        that its PRIMARY KEY names the channel";
+            return Err(Error::invalid(what));
+        }
+
         Ok(RedisRowEncoder {
             mode: options.mode,
             texts: PlainTextFormatter::new(schema),
             key,
+            key_columns,
             fields: fields.map(|(at, field)| (at, field.name.clone().into_bytes())).collect(),
             encoder: format.map(|format| encoder(format, schema, false)).transpose()?,
             ttl_ms: options.ttl_ms.map(|ms| ms.to_string().into_bytes()),
@@ -113,20 +116,8 @@ impl RedisRowEncoder {
         row: usize,
         into: &mut RedisCommandBuffer,
     ) -> std::result::Result<(), &'static str> {
-        let RedisRowEncoder { key, texts, scratch, .. } = self;
-        scratch.key.clear();
-        match key {
-            Key::Fixed(name) => scratch.key.extend_from_slice(name),
-            Key::Columns { prefix, separator, columns } => {
-                scratch.key.extend_from_slice(prefix);
-                for (i, column) in columns.iter().enumerate() {
-                    if i > 0 {
-                        scratch.key.extend_from_slice(separator);
-                    }
-                    texts.write(&batch.views, *column, row, &mut scratch.key);
-                }
-            }
-        }
+        let RedisRowEncoder { key, key_columns, texts, scratch, .. } = self;
+        key.write(&mut scratch.key, |index, out| texts.write(&batch.views, key_columns[index], row, out));
 
         if batch.kind(row).retracts() {
             into.add(&scratch.key, |out| delete(out, &scratch.key));

@@ -23,10 +23,9 @@ pub(super) const KEY: OptionSpec = OptionSpec::new(
 );
 pub(super) const KEY_FROM_PRIMARY_KEY: OptionSpec = OptionSpec::new(
     "key.from-primary-key",
-    OptionSpec::FLAG,
-    "Each PRIMARY KEY value has its own Redis stream or channel; if false, the key prefix alone is the name.",
-)
-.or("false");
+    "'true'",
+    "Has no effect: each PRIMARY KEY value has its own Redis stream or channel.",
+);
 pub(super) const TTL: OptionSpec = OptionSpec::new(
     "ttl",
     "a duration of at least 1 ms like '10 min', '7 d'",
@@ -51,10 +50,10 @@ pub(super) const FLUSH_INTERVAL: OptionSpec = OptionSpec::new(
 .or("1 s");
 pub(super) const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
-    "'at-least-once' or 'exactly-once'",
-    "With exactly-once, Redis strings and hashes become visible only when their checkpoint has completed.",
-)
-.or("at-least-once");
+    "'exactly-once' or 'at-least-once'",
+    "With exactly-once, the default for strings and hashes, rows are written when their checkpoint has completed. With \
+     at-least-once, they are written in batches as they arrive.",
+);
 
 pub(super) fn parse_mode(text: &str) -> Option<RedisMode> {
     let all = [RedisMode::String, RedisMode::Hash, RedisMode::Stream, RedisMode::Pubsub];
@@ -71,7 +70,12 @@ pub(super) fn parse_sink_options(
     let server = parse_server_options(options)?;
     let mode = MODE.get(options, parse_mode)?;
     let (key_prefix, key_separator) = parse_key_layout(options)?;
-    let key_from_primary_key = KEY_FROM_PRIMARY_KEY.flag(options)?;
+    let key_from_primary_key = !mode.upserts() && !primary_key.is_empty();
+    if KEY_FROM_PRIMARY_KEY.read(options, units::parse_boolean)?.is_some_and(|given| given != key_from_primary_key) {
+        let what = "option 'key.from-primary-key': a stream or channel is named by the PRIMARY KEY if the table has one, and \
+                    otherwise by 'key'; remove the option";
+        return Err(KEY_FROM_PRIMARY_KEY.error(options, what));
+    }
     let key_columns = primary_key.iter().filter_map(|name| schema.fields.iter().position(|field| field.name == *name));
 
     let sink = RedisSinkOptions {
@@ -86,7 +90,9 @@ pub(super) fn parse_sink_options(
         stream_maxlen: STREAM_MAXLEN.read(options, units::parse_count)?,
         flush_rows: FLUSH_ROWS.get(options, units::parse_count)?,
         flush_interval_ms: FLUSH_INTERVAL.duration_ms(options)?,
-        exactly_once: GUARANTEE.choice(options, [("at-least-once", false), ("exactly-once", true)])?,
+        exactly_once: GUARANTEE
+            .one_of(options, [("at-least-once", false), ("exactly-once", true)])?
+            .unwrap_or(mode.upserts()),
         max_retries: MAX_RETRIES.read(options, units::parse_number)?,
         on_client_error: OnClientError::parse(options)?,
     };
@@ -107,11 +113,6 @@ fn check_key(
     primary_key: &[String],
 ) -> Result<(), OptionError> {
     let mode = sink.mode.name();
-    if sink.key_from_primary_key && (sink.mode.upserts() || primary_key.is_empty()) {
-        let what = "option 'key.from-primary-key' needs a PRIMARY KEY, and the mode 'stream' or 'pubsub'";
-        return Err(KEY_FROM_PRIMARY_KEY.error(options, what));
-    }
-
     match (&sink.key, primary_key) {
         (Some(_), _) if sink.mode.upserts() => {
             let what = format!(
@@ -126,10 +127,7 @@ fn check_key(
             return Err(MODE.error(options, what));
         }
         (None, []) => {
-            let what = format!(
-                "option 'key' is missing, expected the name of a {mode} in Redis, or a PRIMARY KEY with \
-                 'key.from-primary-key' = 'true'"
-            );
+            let what = format!("option 'key' is missing, expected the name of a {mode} in Redis, or a PRIMARY KEY");
             return Err(KEY.error(options, what));
         }
         (Some(_), [_, ..]) => {

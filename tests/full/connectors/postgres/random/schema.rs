@@ -1,6 +1,6 @@
 //! Draws a PostgreSQL schema from a seed, and writes the SQL of its tables, of its writers and of a job that copies it.
 
-use crate::full::connectors::postgres::{ONCE, table};
+use crate::full::connectors::postgres::{AT_LEAST_ONCE, ONCE, table};
 use ef_tests::servers::postgres::PostgresDatabase;
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -196,7 +196,7 @@ impl RandomSchema {
                 postgres,
                 "upserted",
                 &format!("{upserted}, PRIMARY KEY (n) NOT ENFORCED"),
-                &format!("{batches}, 'sink.on-client-error' = 'drop'"),
+                &format!("{batches}{AT_LEAST_ONCE}, 'sink.on-client-error' = 'drop'"),
             ),
             table(postgres, "counted", "g INT, total BIGINT, highest INT, PRIMARY KEY (g) NOT ENFORCED", ONCE),
             format!(

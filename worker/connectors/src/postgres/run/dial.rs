@@ -146,7 +146,9 @@ impl PostgresDialler {
             b'S' => {}
             b'N' if is_optional => return plain(config, socket).await,
             b'N' => {
-                return Err(PostgresCallError::Tls("the server does not support TLS, which the 'url' requires".into()));
+                let what = "the server does not support TLS; enable it there, or add `?sslmode=disable` to the 'url' to send \
+                            the password and the rows unprotected";
+                return Err(PostgresCallError::Tls(what.into()));
             }
             _ => return Err(PostgresCallError::Io("the server has refused the connection".into())),
         }

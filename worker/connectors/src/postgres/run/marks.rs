@@ -6,9 +6,13 @@
 
 use super::batch::PostgresCommitMark;
 use super::session::{CallResult, PostgresSession};
+use crate::error::Error;
 use crate::postgres::name::TableName;
 use ef_proto::keys::hash_bytes;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
+
+const COLUMNS: &str = "(writer text PRIMARY KEY, epoch bigint NOT NULL, written_at timestamptz NOT NULL DEFAULT now())";
 
 /// Maximum bytes of one reason. It becomes part of an indexed value, which may have about 2700 bytes.
 const REASON_BYTES_MAX: usize = 1000;
@@ -65,15 +69,32 @@ impl CommitMarksTable {
 
         // The advisory lock keeps two subtasks from creating the table concurrently.
         let create = format!(
-            "SELECT pg_advisory_xact_lock({}); \
-             CREATE TABLE IF NOT EXISTS {} (writer text PRIMARY KEY, epoch bigint NOT NULL, \
-             written_at timestamptz NOT NULL DEFAULT now()); COMMIT",
+            "SELECT pg_advisory_xact_lock({}); CREATE TABLE IF NOT EXISTS {} {COLUMNS}; COMMIT",
             hash_bytes(b"edgeflow marks") as i64,
             self.0
         );
 
         session.begin_write().await?;
-        session.execute(&create).await
+        session.execute(&create).await.map_err(|error| match error.server_error() {
+            Some(refusal) if *refusal.code() == SqlState::INSUFFICIENT_PRIVILEGE => {
+                self.explain_denial(refusal.message()).into()
+            }
+            _ => error,
+        })
+    }
+
+    fn explain_denial(&self, reason: &str) -> Error {
+        let table = &self.0;
+        Error::invalid(format!(
+            "cannot create the table of commit markers: {reason}; run `CREATE TABLE {table} {COLUMNS}` and grant the role \
+             SELECT, INSERT and UPDATE on it, or set 'sink.delivery-guarantee' to 'at-least-once'"
+        ))
+    }
+
+    /// The highest epoch of the marks whose names begin with `lineage`.
+    pub async fn find_newest_epoch(&self, session: &PostgresSession, lineage: &str) -> CallResult<Option<u64>> {
+        let sql = format!("SELECT max(epoch) FROM {} WHERE left(writer, length($1)) = $1", self.0);
+        Ok(session.read(&sql, &[lineage]).await?[0].get::<_, Option<i64>>(0).map(i64::unsigned_abs))
     }
 
     /// Inserts the mark in the open transaction. False: its rows are written already.

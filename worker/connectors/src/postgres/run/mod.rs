@@ -7,13 +7,14 @@
 //! written with COPY (`row`, `batch`), and read as JSON (`values`).
 //!
 //! `sink` buffers rows, `uncommitted` stores those that wait for their checkpoint, and `writer` writes a batch with the
-//! statements of `target` and `marks`, after `fence` has ended stale connections. `source` passes on what `scan` reads.
-//! `lookup` queries many keys at a time.
+//! statements of `target` and `marks`, after `fence` has ended stale connections and `lineage` has checked the restored
+//! checkpoint. `source` passes on what `scan` reads. `lookup` queries many keys at a time.
 
 mod batch;
 mod catalog;
 mod dial;
 mod fence;
+mod lineage;
 mod lookup;
 mod marks;
 mod refusal;

@@ -11,7 +11,10 @@ pub struct PostgresServerError {
 
 impl PostgresServerError {
     pub fn of(error: &DbError) -> PostgresServerError {
-        let text = words(error.message(), error.detail(), error.where_(), error.column(), error.code());
+        let mut text = words(error.message(), error.detail(), error.where_(), error.column(), error.code());
+        if let Some(hint) = error.hint() {
+            text += &format!("; the server's hint: {hint}");
+        }
         PostgresServerError { passes: passes(error.code().code()), text }
     }
 }
@@ -21,7 +24,13 @@ impl PostgresServerError {
 fn passes(code: &str) -> bool {
     const CLASSES: [&str; 5] = ["08", "40", "53", "57", "58"];
     const OTHERS: [&str; 3] = ["25006", "25P03", "55P03"];
-    CLASSES.iter().any(|class| code.starts_with(class)) || OTHERS.contains(&code)
+    CLASSES.iter().any(|class| code.starts_with(class)) && !exceeds_limit(code) || OTHERS.contains(&code)
+}
+
+/// Whether the SQLSTATE means that a statement exceeds a configured limit, such as the number of tuples that TimescaleDB
+/// decompresses. The same statement would fail again, but a smaller one may succeed.
+pub fn exceeds_limit(code: &str) -> bool {
+    code == SqlState::CONFIGURATION_LIMIT_EXCEEDED.code()
 }
 
 /// Whether the values of a written row can cause this SQLSTATE: invalid data, a violated constraint or check option, a
@@ -90,7 +99,7 @@ mod tests {
         for code in ["08006", "40001", "40P01", "53300", "57P01", "57P03", "25006", "55P03"] {
             assert!(passes(code), "{code}");
         }
-        for code in ["22P02", "23505", "23502", "28P01", "3D000", "42P01", "42501"] {
+        for code in ["22P02", "23505", "23502", "28P01", "3D000", "42P01", "42501", "53400"] {
             assert!(!passes(code), "{code}");
         }
     }

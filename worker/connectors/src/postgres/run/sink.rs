@@ -1,19 +1,20 @@
-//! The PostgreSQL sink: rows are buffered until there are enough, they have waited long enough, or a barrier arrives. A
-//! barrier waits until they are written. With `'exactly-once'` they wait for their checkpoint instead, and no barrier
-//! waits for the server.
+//! The PostgreSQL sink. With `'exactly-once'`, rows wait for their checkpoint, and only the first barrier after a restore
+//! waits for the server. With `'at-least-once'`, rows are buffered until there are enough, they have waited long enough, or a
+//! barrier arrives, which waits until they are written.
 
 use super::batch::{CopyBuffer, CopyChunk, CopyLayout, PostgresWriteBatch};
+use super::lineage::RewindCheck;
 use super::row::CopyRowEncoder;
-use super::uncommitted::{BYTES_MAX, UncommittedEpochs, unique};
+use super::uncommitted::{UncommittedEpochs, unique};
 use super::writer::PostgresWriter;
+use crate::delivery::held_rows::{HELD_BYTES_MAX, list_own_blobs, read_rows_file, report_overflow, stage_rows_file};
 use crate::delivery::{DeliveryQueue, start};
-use crate::error::{Error, ErrorContext, Result};
+use crate::error::Result;
 use crate::net::retry::RetryPolicy;
 use crate::postgres::options::PostgresSettings;
-use crate::staged::{DiskSyncStatus, StagedContent, StagedFile, StagedSnapshot};
+use crate::staged::StagedSnapshot;
 use crate::{CommitPermit, PublishProgress, RejectedRows, Sink, SinkRestore, SubtaskContext};
 use arrow_array::RecordBatch;
-use ef_proto::checkpoint::KeyedStateLayout;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
@@ -39,6 +40,8 @@ pub struct PostgresSink {
     written: Arc<AtomicU64>,
     /// Rows restored from the checkpoint may still be waiting to be written.
     restored: bool,
+    /// The check of the restored checkpoint, until the first barrier has waited for it.
+    rewind_check: Option<RewindCheck>,
     settings: PostgresSettings,
     table: String,
     /// A unique id for the names of files in the checkpoint store.
@@ -67,8 +70,12 @@ impl PostgresSink {
         let layout =
             CopyLayout { fields: rows.fields(), keys: sink.keys.len(), marks_table: settings.sink.marks.table.clone() };
         let rejected = RejectedRows::new(settings.sink.on_client_error, place);
+        // Writing a row again is harmless if it has a key.
+        let forbids_repeats = settings.sink.exactly_once && sink.keys.is_empty();
+        let rewind_check = if forbids_repeats { prepare_rewind_check(settings, place, restore)? } else { None };
+        let name = marked.then(|| uid.clone());
         let writer =
-            PostgresWriter::new(settings, layout.clone(), marked.then(|| uid.clone()), rejected.clone(), place)?;
+            PostgresWriter::new(settings, layout.clone(), name, rewind_check.clone(), rejected.clone(), place)?;
         let written = writer.written();
         let outbox = start(writer, RetryPolicy { retries_max: settings.sink.max_retries }, place, "postgres")?;
         let is_restored = !restored.is_empty();
@@ -86,6 +93,7 @@ impl PostgresSink {
             rejected,
             written,
             restored: is_restored,
+            rewind_check,
             settings: settings.clone(),
             table: sink.table.clone(),
             uid: uid.rsplit('/').next().unwrap_or_default().to_owned(),
@@ -114,20 +122,19 @@ impl PostgresSink {
 
 /// The rows of old subtasks that this subtask writes. Their checkpoint has completed, and they may be written already.
 fn restored(place: &SubtaskContext, restore: &SinkRestore<'_>) -> Result<Vec<PostgresWriteBatch>> {
-    let mine = restore.blobs.iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize);
-    let file = |name: &str| {
-        let paths = restore.files.iter().map(|old| old.directory.path().join(name));
-        let path = paths.into_iter().find(|path| path.exists());
-        let path = path.ok_or_else(|| {
-            Error::corrupt(format!(
-                "the checkpoint has no file `{name}`, which should hold the sink's uncommitted rows"
-            ))
-        })?;
-        std::fs::read(&path).unavailable(|| format!("cannot read `{}`", path.display()))
-    };
-
-    let batches = mine.map(|blob| UncommittedEpochs::decode(blob, file)).collect::<Result<Vec<_>>>()?;
+    let decode = |blob| UncommittedEpochs::decode(blob, |name| read_rows_file(restore, name));
+    let batches = list_own_blobs(restore, place).map(decode).collect::<Result<Vec<_>>>()?;
     Ok(batches.into_iter().flatten().collect())
+}
+
+fn prepare_rewind_check(
+    settings: &PostgresSettings,
+    place: &SubtaskContext,
+    restore: &SinkRestore<'_>,
+) -> Result<Option<RewindCheck>> {
+    let Some(permit) = restore.permit else { return Ok(None) };
+    let lineages = UncommittedEpochs::decode_lineages(restore.blobs)?;
+    Ok(RewindCheck::new(&lineages, (place.index, place.parallelism), permit.epoch().0, settings.sink.allows_rewind))
 }
 
 impl Sink for PostgresSink {
@@ -148,12 +155,12 @@ impl Sink for PostgresSink {
             *bytes_written += chunk.text.len() as u64;
             let Some(held) = held else { return outbox.push(PostgresWriteBatch::unmarked(chunk)) };
             held.add(chunk)?;
-            if held.bytes() > BYTES_MAX && held.unwritten().is_some() {
+            if held.bytes() > HELD_BYTES_MAX && held.unwritten().is_some() {
                 // The server is slow or unreachable: block until it has the rows of completed checkpoints.
                 outbox.settle()?;
                 held.written(written.load(Ordering::Acquire));
             }
-            if held.bytes() > BYTES_MAX { Err(too_much(table)) } else { Ok(()) }
+            if held.bytes() > HELD_BYTES_MAX { Err(report_overflow(table)) } else { Ok(()) }
         })?;
 
         self.since_ms = (self.pending.rows() > 0).then(|| self.since_ms.unwrap_or(self.now_ms));
@@ -178,12 +185,16 @@ impl Sink for PostgresSink {
 
         // Write the restored rows first: if the next checkpoint completed before that, another subtask could write
         // newer rows of the same keys ahead of them.
-        if std::mem::take(&mut self.restored) {
+        if std::mem::take(&mut self.restored) || self.rewind_check.is_some() {
             self.outbox.settle()?;
         }
 
         let chunk = self.take();
         let held = self.held.as_mut().expect("looked at above");
+        if let Some(lineage) = self.rewind_check.take().and_then(RewindCheck::into_lineage) {
+            held.continue_lineage(lineage);
+        }
+
         held.add(chunk)?;
         held.seal(epoch);
         held.written(self.written.load(Ordering::Acquire));
@@ -196,16 +207,7 @@ impl Sink for PostgresSink {
         let name = format!("{}.{:020}.rows", self.uid, epoch.0);
         let (head, rows) = held.encode(Some(name.clone()))?;
         self.sequence += 1;
-        let staged = StagedSnapshot {
-            sequence: self.sequence,
-            db_uid: format!("postgres-{}", self.uid),
-            layout: KeyedStateLayout::Entries,
-            key_groups: 0..0,
-            files: vec![StagedFile { name, content: StagedContent::Bytes(rows) }],
-            directory: None,
-            synced: DiskSyncStatus::default(),
-        };
-        Ok((head, Some(staged)))
+        Ok((head, Some(stage_rows_file(format!("postgres-{}", self.uid), self.sequence, name, rows))))
     }
 
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
@@ -239,7 +241,7 @@ impl Sink for PostgresSink {
 
     /// True when the waiting rows exceed half of their limit, as happens while the server is unreachable.
     fn lacks_space(&mut self) -> Result<bool> {
-        Ok(self.held.as_ref().is_some_and(|held| held.bytes() > BYTES_MAX / 2))
+        Ok(self.held.as_ref().is_some_and(|held| held.bytes() > HELD_BYTES_MAX / 2))
     }
 
     fn interrupt_callback(&self) -> Option<Box<dyn FnOnce() + Send>> {
@@ -253,13 +255,4 @@ impl Sink for PostgresSink {
     fn bytes_written(&self) -> u64 {
         self.bytes_written
     }
-}
-
-fn too_much(table: &str) -> Error {
-    Error::invalid(format!(
-        "table `{table}`: more than {} MiB of rows wait for PostgreSQL and for their checkpoint ('sink.delivery-guarantee' = \
-         'exactly-once'); use a shorter 'execution.checkpointing.interval', or 'at-least-once' if the rows are emitted \
-         at once, as by a large window",
-        BYTES_MAX >> 20
-    ))
 }

@@ -6,6 +6,7 @@
 //! two jobs that start from one savepoint never collide.
 
 use super::batch::{CopyChunk, CopyLayout, PostgresCommitMark, PostgresWriteBatch};
+use crate::delivery::held_rows::EARLY_CHECKPOINT_BYTES;
 use crate::error::{Error, ErrorContext, Result};
 use bytes::Bytes;
 use ef_proto::ids::Epoch;
@@ -13,17 +14,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 
-/// Maximum bytes of compressed rows that may wait in a subtask's memory.
-pub const BYTES_MAX: usize = 256 << 20;
-
-/// Above this size an early checkpoint is requested.
-const BYTES_MANY: usize = 64 << 20;
-
 const VERSION: u32 = 1;
 
 /// The rows of an exactly-once PostgreSQL sink that wait for their checkpoint to complete, by epoch.
 pub struct UncommittedEpochs {
+    /// The name of the commit marks. It begins with the lineage (see `lineage`).
     writer: String,
+    lineage: String,
     layout: CopyLayout,
     /// Rows since the last barrier.
     open: Vec<CopyChunk>,
@@ -50,6 +47,22 @@ struct Head {
     /// None in checkpoints of earlier releases, whose rows are taken to have the layout of the job that restores them.
     #[serde(default)]
     layout: Option<CopyLayout>,
+    /// None in checkpoints of earlier releases, where each start of a subtask has its own.
+    #[serde(default)]
+    lineage: Option<String>,
+}
+
+impl Head {
+    /// Returns the header, and the bytes after it.
+    fn parse(blob: &[u8]) -> Result<(Head, &[u8])> {
+        let mut heads = serde_json::Deserializer::from_slice(blob).into_iter::<Head>();
+        let head = heads.next().and_then(std::result::Result::ok).filter(|head| head.version == VERSION);
+        Ok((head.ok_or_else(damaged)?, &blob[heads.byte_offset()..]))
+    }
+}
+
+fn damaged() -> Error {
+    Error::corrupt("the checkpoint's rows for PostgreSQL cannot be decoded".to_owned())
 }
 
 /// Describes the uncommitted rows of one epoch in a PostgreSQL sink's checkpointed state.
@@ -76,8 +89,16 @@ pub fn unique(job: &str, subtask: u32) -> String {
 }
 
 impl UncommittedEpochs {
+    /// Starts a new lineage, whose name is `writer`.
     pub fn new(writer: String, layout: CopyLayout) -> UncommittedEpochs {
-        UncommittedEpochs { writer, layout, open: Vec::new(), epochs: VecDeque::new(), asked: false }
+        let lineage = writer.clone();
+        UncommittedEpochs { writer, lineage, layout, open: Vec::new(), epochs: VecDeque::new(), asked: false }
+    }
+
+    /// Called before the first barrier.
+    pub fn continue_lineage(&mut self, lineage: String) {
+        self.writer = format!("{lineage}+{}", self.writer);
+        self.lineage = lineage;
     }
 
     pub fn add(&mut self, chunk: CopyChunk) -> Result<()> {
@@ -95,7 +116,7 @@ impl UncommittedEpochs {
     /// Whether to request an early checkpoint; true at most once per checkpoint.
     pub fn wants_checkpoint(&mut self) -> bool {
         let open: usize = self.open.iter().map(|chunk| chunk.text.len()).sum();
-        open > BYTES_MANY && !std::mem::replace(&mut self.asked, true)
+        open > EARLY_CHECKPOINT_BYTES && !std::mem::replace(&mut self.asked, true)
     }
 
     pub fn seal(&mut self, epoch: Epoch) {
@@ -139,14 +160,21 @@ impl UncommittedEpochs {
             epochs.push(EpochHead { writer: self.writer.clone(), epoch: *epoch, chunks });
         }
 
-        if epochs.is_empty() {
-            return Ok((Vec::new(), Bytes::new()));
-        }
-
-        let head =
-            Head { version: VERSION, file, crc32: crc32fast::hash(&body), epochs, layout: Some(self.layout.clone()) };
+        let layout = (!epochs.is_empty()).then(|| self.layout.clone());
+        let lineage = Some(self.lineage.clone());
+        let head = Head { version: VERSION, file, crc32: crc32fast::hash(&body), epochs, layout, lineage };
         let head = serde_json::to_vec(&head).internal(|| "cannot encode the header of the uncommitted rows".into())?;
         Ok((head, body.into()))
+    }
+
+    /// Decodes the lineages of all old subtasks that have one.
+    pub fn decode_lineages(blobs: &[Vec<u8>]) -> Result<Vec<String>> {
+        let mut lineages = Vec::new();
+        for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
+            let (Head { lineage, mut epochs, .. }, _) = Head::parse(blob)?;
+            lineages.extend(lineage.or_else(|| epochs.pop().map(|epoch| epoch.writer)));
+        }
+        Ok(lineages)
     }
 
     /// Decodes the rows of an old subtask, in order. `file` reads a file by name.
@@ -155,13 +183,10 @@ impl UncommittedEpochs {
             return Ok(Vec::new());
         }
 
-        let damaged = || Error::corrupt("the checkpoint's rows for PostgreSQL cannot be decoded".to_owned());
-        let mut heads = serde_json::Deserializer::from_slice(blob).into_iter::<Head>();
-        let head = heads.next().and_then(std::result::Result::ok).filter(|head| head.version == VERSION);
-        let head = head.ok_or_else(damaged)?;
+        let (head, inline) = Head::parse(blob)?;
         let mut body = match &head.file {
             Some(name) => Bytes::from(file(name)?),
-            None => Bytes::copy_from_slice(&blob[heads.byte_offset()..]),
+            None => Bytes::copy_from_slice(inline),
         };
         if crc32fast::hash(&body) != head.crc32
             || head.layout.as_ref().is_some_and(|layout| layout.keys > layout.fields.len())
@@ -235,7 +260,21 @@ mod tests {
         assert_eq!(held.unwritten(), None);
         assert_eq!(texts(&held.due(Epoch(9))), [(3, "c".into())]);
         held.written(3);
-        assert_eq!((held.bytes(), held.encode(None).expect("nothing").0.len()), (0, 0));
+        let (head, _) = held.encode(None).expect("no rows");
+        assert_eq!((held.bytes(), UncommittedEpochs::decode(&head, |_| Ok(vec![])).expect("whole").len()), (0, 0));
+    }
+
+    #[test]
+    fn lineage_is_stored_without_rows_and_begins_the_name_of_each_mark() {
+        let mut held = UncommittedEpochs::new("second".into(), layout());
+        held.continue_lineage("first".into());
+        let earlier = r#"{"version":1,"file":null,"crc32":0,"epochs":[{"writer":"w","epoch":7,"chunks":[]}]}"#;
+        let blobs = [held.encode(None).expect("no rows").0, Vec::new(), earlier.into()];
+        assert_eq!(UncommittedEpochs::decode_lineages(&blobs).expect("whole"), ["first", "w"]);
+
+        held.add(chunk("a")).expect("it compresses");
+        held.seal(Epoch(1));
+        assert_eq!(held.due(Epoch(1))[0].mark.as_ref().expect("marked").writer, "first+second");
     }
 
     #[test]

@@ -1,14 +1,16 @@
 //! Writes each batch to the table in one transaction, with its commit mark if it has one.
 //!
 //! If the server refuses a batch because of a row, a second transaction writes it in parts, each under a savepoint. A
-//! refused part is halved until only the rows at fault are left out. They are reported after the commit.
+//! refused part is halved until only the rows at fault are left out. They are reported after the commit. A batch that
+//! exceeds a limit of the server is halved in the same way, but no row is left out for that.
 
 use super::batch::{CopyLayout, PostgresCommitMark, PostgresWriteBatch};
 use super::catalog::DatabaseTable;
 use super::dial::PostgresDialler;
 use super::fence::ConnectionFence;
+use super::lineage::RewindCheck;
 use super::marks::{CommitMarksTable, RefusedRow, RefusedRowList};
-use super::refusal::PostgresServerError;
+use super::refusal::{PostgresServerError, exceeds_limit};
 use super::session::{CallResult, PostgresCallError, PostgresSession};
 use super::target::WriteTarget;
 use crate::delivery::{DeliveryClient, DeliveryOutcome, Halving};
@@ -33,8 +35,10 @@ pub struct PostgresWriter {
     rejected: RejectedRows,
     /// The newest epoch of this sink instance whose rows are committed in PostgreSQL.
     written: Arc<AtomicU64>,
-    /// The unique name under which this sink instance records its committed epochs. None: no row has a commit mark.
+    /// The unique name with which the commit marks of this sink instance end. None: no row has a commit mark.
     writer: Option<String>,
+    /// Made on the first connection, before any row is written.
+    rewind_check: Option<RewindCheck>,
 }
 
 /// A connection to PostgreSQL, and what was found out about the server through it.
@@ -60,6 +64,7 @@ impl PostgresWriter {
         settings: &PostgresSettings,
         layout: CopyLayout,
         writer: Option<String>,
+        rewind_check: Option<RewindCheck>,
         rejected: RejectedRows,
         place: &SubtaskContext,
     ) -> Result<PostgresWriter> {
@@ -73,6 +78,7 @@ impl PostgresWriter {
             rejected,
             written: Arc::default(),
             writer,
+            rewind_check,
         })
     }
 
@@ -85,7 +91,9 @@ impl PostgresWriter {
             Some(connection) => connection,
             None => {
                 let session = self.dialler.connect()?;
-                self.dialler.run(self.prepare(session))?
+                let connection = self.dialler.run(self.prepare(session))?;
+                self.rewind_check = None;
+                connection
             }
         };
 
@@ -94,7 +102,9 @@ impl PostgresWriter {
         }
 
         self.connection = Some(connection);
-        if let Some(mark) = batch.mark.as_ref().filter(|mark| Some(&mark.writer) == self.writer.as_ref()) {
+        if let (Some(mark), Some(writer)) = (&batch.mark, &self.writer)
+            && mark.writer.ends_with(writer)
+        {
             self.written.store(mark.epoch, Ordering::Release);
         }
         Ok(())
@@ -115,6 +125,9 @@ impl PostgresWriter {
         if self.writer.is_some() {
             marks.create_if_missing(&session).await?;
         }
+        if let Some(check) = &self.rewind_check {
+            check.run(&session, &marks, &table.name).await?;
+        }
         Ok(Connection { session, is_pooled, target, marks })
     }
 
@@ -134,7 +147,9 @@ impl PostgresWriter {
         }
 
         match write.whole(target).await {
-            Err(error) if error.server_error().is_some_and(|error| target.blames_row(error)) => {
+            Err(error)
+                if is_too_large(&error) || error.server_error().is_some_and(|error| target.blames_row(error)) =>
+            {
                 session.execute("ROLLBACK").await?;
                 // The stage may be out of date: a column may have been widened since the connection was opened.
                 *target = WriteTarget::new(&DatabaseTable::describe(session, &self.table).await?, layout, *is_pooled)?;
@@ -213,12 +228,19 @@ impl BatchWrite<'_> {
             let lines = chunk.lines()?;
             let mut parts = Halving::new(lines.count());
             while let Some(part) = parts.current() {
+                let is_divisible = part.len() > 1;
                 let Err(error) = target.write(session, lines.slice(part), chunk.deletes).await else {
                     target.clear(session).await?;
                     session.execute("RELEASE part; SAVEPOINT part").await?;
                     parts.done();
                     continue;
                 };
+
+                if is_divisible && is_too_large(&error) {
+                    session.execute("ROLLBACK TO part").await?;
+                    parts.refused();
+                    continue;
+                }
 
                 let (why, sqlstate) = row_refusal(target, error)?;
                 session.execute("ROLLBACK TO part").await?;
@@ -262,6 +284,10 @@ impl BatchWrite<'_> {
         }
         Ok(())
     }
+}
+
+fn is_too_large(error: &PostgresCallError) -> bool {
+    error.server_error().is_some_and(|error| exceeds_limit(error.code().code()))
 }
 
 /// The server's reason and SQLSTATE, if a row is at fault. Any other error is returned as it is.

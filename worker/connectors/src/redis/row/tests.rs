@@ -154,17 +154,20 @@ fn an_entry_without_fields_is_rejected() {
 }
 
 #[test]
-fn primary_key_names_streams_and_channels_on_request() {
-    let rows = batch(&[(1, Some(1.5), Some("x"), 0)]);
+fn primary_key_names_streams_and_channels() {
+    let rows = batch(&[(1, Some(1.5), Some("x/y"), 0)]);
 
-    for (mode, key_from_primary_key, expected) in [
-        (RedisMode::Stream, true, "XADD p:1/a/x * plant a id 1 v 1.5 note x"),
-        (RedisMode::Stream, false, "XADD p: * plant a id 1 v 1.5 note x"),
-        (RedisMode::Pubsub, true, "PUBLISH p:1/a/x 1.5"),
-        (RedisMode::Pubsub, false, "PUBLISH p: a11.5x"),
+    for (mode, expected) in [
+        (RedisMode::Stream, "XADD p:1/a/x\\/y * plant a id 1 v 1.5 note x/y"),
+        (RedisMode::Pubsub, "PUBLISH p:1/a/x\\/y 1.5"),
     ] {
-        let primary_key = if key_from_primary_key { vec![1, 0, 3] } else { Vec::new() };
-        let options = RedisSinkOptions { primary_key, key_from_primary_key, ..options(mode) };
+        let options = RedisSinkOptions { primary_key: vec![1, 0, 3], key_from_primary_key: true, ..options(mode) };
         assert_eq!(sent(&options, None, &[], &rows).expect("writes"), [expected]);
     }
+}
+
+#[test]
+fn stored_plan_that_would_join_columns_into_one_message_is_refused() {
+    let error = sent(&options(RedisMode::Pubsub), None, &[], &batch(&[])).expect_err("four columns");
+    assert!(error.message.contains("without a separator"), "{error}");
 }

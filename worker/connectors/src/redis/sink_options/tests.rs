@@ -63,7 +63,7 @@ fn a_hash_is_upserted_by_the_primary_key_with_defaults_for_the_rest() {
         stream_maxlen: None,
         flush_rows: 50,
         flush_interval_ms: 1_000,
-        exactly_once: false,
+        exactly_once: true,
         max_retries: Some(3),
         on_client_error: OnClientError::Fail,
     };
@@ -107,6 +107,8 @@ fn invalid_options_are_refused_with_key_found_and_expected() {
         ),
         (&["id"], &two(), &[("mode", "hash"), ("password", "hunter2")], "password", "expected '${secret:name}'"),
         (&["id"], &two(), &[("mode", "hash"), ("username", "u")], "password", "option 'username' is set"),
+        (&["id"], &two(), &[("mode", "hash"), ("key.separator", "")], "key.separator", "not empty"),
+        (&["id"], &two(), &[("mode", "stream"), ("key.from-primary-key", "false")], "key.from-primary-key", "remove"),
         (&["id"], &two(), &[("mode", "hash"), ("ttl", "0 s")], "ttl", "a duration of at least 1 ms"),
         (&["id"], &two(), &[("mode", "hash"), ("sink.parallel", "2")], "sink.parallel", "unknown option"),
     ];
@@ -137,11 +139,7 @@ fn key_from_primary_key_keeps_the_order_of_the_key_and_requires_one() {
 }
 
 #[test]
-fn message_omits_the_primary_key_only_if_it_names_the_channel() {
-    let (redis, _) = parse(&["id"], &two(), &[("mode", "pubsub")]).expect("one channel");
-    assert!(redis.primary_key.is_empty());
-
-    let pairs = [("mode", "pubsub"), ("key.from-primary-key", "true")];
-    let (redis, _) = parse(&["id"], &two(), &pairs).expect("a channel per key");
-    assert_eq!(redis.primary_key, [0]);
+fn primary_key_names_the_channel_without_an_option() {
+    let (redis, _) = parse(&["id"], &two(), &[("mode", "pubsub")]).expect("a channel per key");
+    assert_eq!((redis.primary_key, redis.key_from_primary_key, redis.exactly_once), (vec![0], true, false));
 }

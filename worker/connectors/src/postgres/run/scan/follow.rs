@@ -1,74 +1,43 @@
 //! Polls a table for new rows.
 //!
 //! A row may be committed after others with a larger value. So each poll has three steps: note the largest value; wait
-//! until all transactions that are writing to the table at this moment have ended, and for `'scan.delay'`; then read up
-//! to that value. A row that got its value from a sequence is never missed: its transaction held a lock on the table or
-//! on the sequence before a larger value existed.
+//! until the transactions that may still insert a smaller one have ended (see `writers`), and for `'scan.delay'`; then read up
+//! to that value.
 
 use super::newest::NEWEST_ROWS_MAX;
 use super::order::{ScanDeclaration, may_grow};
 use super::pages::{ScanBound, TableReader};
 use super::position::{ScanAnchor, ScanPage, ScanPosition, ScanStep, StorageFiles};
 use super::reset::{ResetEvidence, ResetVerdict, storage_files};
-use crate::error::Error;
+use super::writers::{OpenWriters, ValueOrigin};
+use crate::error::{Error, Result};
 use crate::postgres::options::{OnScanReset, ScanSettings};
-use crate::postgres::run::catalog::{SEQUENCES, SOURCES};
 use crate::postgres::run::session::CallResult;
 use crate::postgres::run::types::split;
-use std::collections::HashSet;
 
 /// Interval for polling the transactions that are still writing.
 const LOOK_MS: u64 = 50;
 
-/// If the scan waits this long for open transactions, the wait is reported to the user.
-const LONG_MS: u64 = 5_000;
-
-/// Follows [`SEQUENCES`], and finds the transactions that may add rows. A writer locks only the table that it names, so
-/// the tables above a partition count too. If a view calls a function that may read any table, all tables count.
-const WRITERS: &str = ", above(oid) AS (
-    SELECT oid FROM sources UNION SELECT inhparent FROM above JOIN pg_inherits ON inhrelid = above.oid)
-  SELECT virtualtransaction FROM pg_locks
-  WHERE locktype = 'relation' AND granted AND pid IS DISTINCT FROM pg_backend_pid()
-    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-    AND mode IN ('RowExclusiveLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
-    AND (relation IN (SELECT oid FROM above UNION ALL SELECT oid FROM sequences WHERE column_name = $2)
-      OR EXISTS (SELECT FROM sources s JOIN pg_rewrite r ON r.ev_class = s.oid AND r.ev_type = '1'
-        JOIN pg_depend d ON d.classid = 'pg_rewrite'::regclass AND d.objid = r.oid AND d.refclassid = 'pg_proc'::regclass
-        JOIN pg_proc p ON p.oid = d.refobjid AND p.provolatile <> 'i'))";
-
-/// Follows [`SEQUENCES`], and finds the reason why locks do not show all rows that may still come, if there is one.
-const HIDDEN_WRITERS: &str = " SELECT CASE
-    WHEN pg_is_in_recovery() THEN 'the server is a replica'
-    WHEN EXISTS (SELECT FROM sources s JOIN pg_class c ON c.oid = s.oid WHERE c.relkind IN ('f', 'm'))
-      THEN 'the rows come from a foreign table or a materialized view'
-    WHEN EXISTS (SELECT FROM sequences s JOIN pg_sequence q ON q.seqrelid = s.oid WHERE s.column_name = $2 AND q.seqcache > 1)
-      THEN 'the sequence has a CACHE' END";
-
 /// The scan of a followed PostgreSQL table, on one connection.
 pub struct FollowingScan {
     reader: TableReader,
+    origin: ValueOrigin,
     settings: ScanSettings,
     /// The warnings that the next step returns.
     notices: Vec<String>,
     /// Each connection starts with a poll, because it may have reached another server, as after a failover.
     has_polled: bool,
+    /// The highest value, if more rows may get it, and the transactions that were open when it appeared.
+    open_value: Option<(String, OpenWriters)>,
 }
 
 /// A value of the scan column up to which rows of a PostgreSQL table will be read, once the open transactions that may
 /// still insert smaller values have ended. It outlives the connection, so that `'scan.delay'` does not start again.
 pub struct PendingBound {
     bound: ScanBound,
-    writers: HashSet<String>,
+    writers: OpenWriters,
     /// The table's files when the bound was noted.
     files: StorageFiles,
-    waited_ms: u64,
-}
-
-impl PendingBound {
-    /// Whether open transactions have delayed the rows for so long that the user should know.
-    pub fn is_overdue(&self) -> bool {
-        !self.writers.is_empty() && self.waited_ms > LONG_MS
-    }
 }
 
 impl FollowingScan {
@@ -91,50 +60,19 @@ impl FollowingScan {
             return Err(Error::invalid(what).into());
         }
 
-        let mut scan = FollowingScan { reader, settings: settings.clone(), notices: Vec::new(), has_polled: false };
-        scan.warn_of_missed_rows(declared).await?;
-        Ok(scan)
-    }
+        let origin = ValueOrigin::describe(&reader).await?;
+        if let (Some(why), None) = (&origin.disorder, settings.delay_ms) {
+            return Err(Error::invalid(format!(
+                "option 'scan.delay' is missing: the rows of {} may be committed out of the order of `{}`, because {why}, and \
+                 would then be missed; expected the longest time from assigning a value to committing its row ('0 s' if \
+                 rows are always inserted in order), or a 'scan.column' that a sequence fills",
+                reader.table.name, reader.order[0].name
+            ))
+            .into());
+        }
 
-    /// Adds a warning if new rows may appear below the position.
-    async fn warn_of_missed_rows(&mut self, declared: &ScanDeclaration) -> CallResult<()> {
-        let TableReader { table, serial, order, .. } = &self.reader;
-        let name = &order[0].name;
-        let has_delay = self.settings.delay_ms > 0;
-        let is_whole_key = order.len() == 1 && !declared.primary_key.is_empty();
-        let hidden: Option<String> = self.catalog(HIDDEN_WRITERS).await?[0].get(0);
-
-        let notice = if declared.growing(table, serial)? != order.first() {
-            format!(
-                "the restored position is a value of column `{name}`, and new rows with a smaller `{name}` \
-                 are missed; set 'scan.column' to a column that grows with every new row, and start the job \
-                 without its state"
-            )
-        } else if !may_grow(&order[0]) {
-            format!("`{name}` is neither a number nor a time; new rows that sort before a row already read are missed")
-        } else if let Some(why) = hidden.filter(|_| !has_delay) {
-            format!("{why}, so rows that are committed out of order are missed; set 'scan.delay'")
-        } else if declared.column.is_none() && !is_whole_key && !serial.contains(name) && !has_delay {
-            format!(
-                "rows are followed by `{name}`; if they are inserted out of that order, set 'scan.delay' so that none is \
-                 missed, or set 'scan.column' to a column that a sequence fills"
-            )
-        } else {
-            return Ok(());
-        };
-
-        self.notices.push(notice);
-        Ok(())
-    }
-
-    /// Runs a query that follows [`SEQUENCES`], with the table and the scan column as its parameters.
-    async fn catalog(&self, query: &str) -> CallResult<Vec<tokio_postgres::Row>> {
-        let TableReader { session, table, order, .. } = &self.reader;
-        session.read(&format!("{SOURCES}{SEQUENCES}{query}"), &[&table.name.to_string(), &order[0].name]).await
-    }
-
-    async fn writers(&self) -> CallResult<HashSet<String>> {
-        Ok(self.catalog(WRITERS).await?.iter().map(|row| row.get(0)).collect())
+        let notices = warn_of_missed_rows(&reader, declared)?.into_iter().collect();
+        Ok(FollowingScan { reader, origin, settings: settings.clone(), notices, has_polled: false, open_value: None })
     }
 
     pub async fn step(&mut self, position: &ScanPosition, pending: &mut Option<PendingBound>) -> CallResult<ScanStep> {
@@ -143,7 +81,34 @@ impl FollowingScan {
             _ => self.poll(position, pending).await?,
         };
         self.has_polled = true;
-        Ok(ScanStep { notices: std::mem::take(&mut self.notices), ..step })
+
+        let awaited = pending.as_ref().map(|pending| &pending.writers);
+        let is_held_up =
+            awaited.or(self.open_value.as_ref().map(|(_, writers)| writers)).is_some_and(OpenWriters::is_overdue);
+        Ok(ScanStep { notices: std::mem::take(&mut self.notices), is_held_up, ..step })
+    }
+
+    fn delay_ms(&self) -> u64 {
+        self.settings.delay_ms.unwrap_or(0)
+    }
+
+    /// Returns the highest value once the transactions that were open when it appeared have ended, so that its rows do not
+    /// overtake lower ones.
+    async fn settle_open_value(&mut self, value: Option<String>) -> CallResult<Option<String>> {
+        let earlier = self.open_value.take().filter(|(earlier, _)| Some(earlier) == value.as_ref());
+        let Some(value) = value else { return Ok(None) };
+
+        let writers = match earlier {
+            Some((_, mut writers)) => {
+                self.origin.drop_ended(&self.reader, &mut writers).await?;
+                writers.waited_ms += self.settings.interval_ms.unwrap_or(LOOK_MS);
+                writers
+            }
+            None => self.origin.list_writers(&self.reader).await?,
+        };
+        let settled = writers.have_ended().then(|| value.clone());
+        self.open_value = Some((value, writers));
+        Ok(settled)
     }
 
     /// Looks for new rows. If there are any, sets the bound up to which they will be read.
@@ -153,19 +118,20 @@ impl FollowingScan {
         // Checked after the bound is noted, so that the bound cannot come from a reset that has not been noticed.
         let checked = self.check_reset(position, &files).await?;
         // More rows with the same value may follow, unless the column is unique or a delay gives them time.
-        let inclusive = self.reader.table.is_unique(&self.reader.order[..1]) || self.settings.delay_ms > 0;
-        // The newest rows must not overtake lower ones that are still uncommitted.
-        let open_value = if !inclusive && self.writers().await?.is_empty() { newest.clone() } else { None };
+        let inclusive = self.reader.table.is_unique(&self.reader.order[..1]) || self.delay_ms() > 0;
+        let open_value = self.settle_open_value(newest.clone().filter(|_| !inclusive)).await?;
         let candidate = match pending
             .as_ref()
             .filter(|earlier| !files.has_changed_since(&earlier.files) && checked.after == position.after)
         {
-            Some(earlier) => Some((earlier.bound.clone(), earlier.waited_ms)),
+            Some(earlier) => Some((earlier.bound.clone(), earlier.writers.waited_ms)),
             None => newest.map(|value| (ScanBound { value, inclusive }, 0)),
         };
         *pending = match candidate {
             Some((bound, waited_ms)) if self.reader.has_rows(&checked, &bound).await? => {
-                Some(PendingBound { bound, writers: self.writers().await?, files, waited_ms })
+                let mut writers = self.origin.list_writers(&self.reader).await?;
+                writers.waited_ms = waited_ms;
+                Some(PendingBound { bound, writers, files })
             }
             _ => None,
         };
@@ -190,13 +156,10 @@ impl FollowingScan {
 
     /// Reads a page up to the bound, once it is safe to do so.
     async fn read(&self, position: &ScanPosition, pending: &mut Option<PendingBound>) -> CallResult<ScanStep> {
-        let Some(PendingBound { bound, writers, files, waited_ms }) = pending else { return Ok(ScanStep::default()) };
-        if !writers.is_empty() {
-            let still = self.writers().await?;
-            writers.retain(|writer| still.contains(writer));
-        }
-        if !writers.is_empty() || *waited_ms < self.settings.delay_ms {
-            *waited_ms += LOOK_MS;
+        let Some(PendingBound { bound, writers, files }) = pending else { return Ok(ScanStep::default()) };
+        self.origin.drop_ended(&self.reader, writers).await?;
+        if !writers.have_ended() || writers.waited_ms < self.delay_ms() {
+            writers.waited_ms += LOOK_MS;
             return Ok(ScanStep { wait_ms: LOOK_MS, ..ScanStep::default() });
         }
 
@@ -283,4 +246,20 @@ impl FollowingScan {
         }
         Ok(position)
     }
+}
+
+/// A warning if the scan column is not one that grows.
+fn warn_of_missed_rows(reader: &TableReader, declared: &ScanDeclaration) -> Result<Option<String>> {
+    let TableReader { table, serial, order, .. } = reader;
+    let name = &order[0].name;
+
+    if declared.growing(table, serial)? != order.first() {
+        return Ok(Some(format!(
+            "the restored position is a value of column `{name}`, and new rows with a smaller `{name}` are missed; set \
+             'scan.column' to a column that grows with every new row, and start the job without its state"
+        )));
+    }
+    Ok((!may_grow(&order[0])).then(|| {
+        format!("`{name}` is neither a number nor a time; new rows that sort before a row already read are missed")
+    }))
 }

@@ -108,6 +108,8 @@ pub struct ScanStep {
     pub notices: Vec<String>,
     /// Milliseconds until the next step.
     pub wait_ms: u64,
+    /// Open transactions have delayed new rows for so long that the user should know.
+    pub is_held_up: bool,
 }
 
 impl ScanPosition {

@@ -20,7 +20,7 @@ use rand::rngs::SmallRng;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-const HELD_UP: &str = "new rows wait for a transaction that writes to the table and may still commit older rows";
+const HELD_UP: &str = "new rows wait for an open transaction that may still commit older rows; see pg_stat_activity";
 
 /// Reads a PostgreSQL table page by page, on its own thread.
 pub struct TableScanner {
@@ -92,8 +92,8 @@ impl TableScanner {
 
         while !self.position.ended {
             let wait_ms = match self.step(&mut scan, &mut pending) {
-                Ok(ScanStep { page, notices, wait_ms }) => {
-                    if pending.as_ref().is_some_and(PendingBound::is_overdue) {
+                Ok(ScanStep { page, notices, wait_ms, is_held_up }) => {
+                    if is_held_up {
                         self.server.report_stall(SubtaskStallKind::Server, self.dialler.with_server(HELD_UP))
                     } else {
                         self.server.clear()
