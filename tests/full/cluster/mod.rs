@@ -4,6 +4,7 @@ pub mod apply;
 pub mod autoscaling;
 pub mod chaos;
 pub mod coordinators;
+mod failed_savepoints;
 pub mod failover;
 pub mod first_use;
 pub mod includes;

@@ -306,6 +306,8 @@ impl SimCluster {
             | LeaderEffect::Plan { .. }
             | LeaderEffect::Replan { .. }
             | LeaderEffect::Replace { .. } => self.begin_work(effect),
+            // The simulated copy of a savepoint writes no files.
+            LeaderEffect::DeleteFailedSavepoint { .. } => {}
             // These coordinator actions never occur in the simulation, because no simulated user sends the requests
             // that cause them.
             LeaderEffect::DeleteSavepoint { .. }

@@ -91,6 +91,11 @@ pub enum LeaderEffect {
         savepoint: String,
         path: String,
     },
+    /// Deletes what the copy of a failed savepoint has left. No event follows.
+    DeleteFailedSavepoint {
+        job: JobId,
+        path: String,
+    },
     /// Plans and validates a submitted job, and copies the savepoint at `savepoint_path`, if any. Success arrives as a
     /// `Planned` event; an error goes to the API caller. If the job is split across tiers, `part_spec` selects the
     /// operators that run in this cluster, here and in the following variants.

@@ -40,6 +40,7 @@ impl LeaderLoop {
             // This arm lets the compiler remove the code of the following ones from the smallest binaries.
             LeaderEffect::CopySavepoint { .. }
             | LeaderEffect::DeleteSavepoint { .. }
+            | LeaderEffect::DeleteFailedSavepoint { .. }
             | LeaderEffect::Plan { .. }
             | LeaderEffect::Replan { .. }
             | LeaderEffect::Replace { .. }
@@ -53,6 +54,7 @@ impl LeaderLoop {
                 self.spawn_savepoint_copy(savepoint, job, epoch, path)
             }
             LeaderEffect::DeleteSavepoint { id, savepoint, path } => self.spawn_savepoint_deletion(id, savepoint, path),
+            LeaderEffect::DeleteFailedSavepoint { job, path } => self.spawn_failed_savepoint_deletion(job, path),
             LeaderEffect::Plan { id, request, job, savepoint_path, state_root, part_spec: cut, ownership } => {
                 self.spawn_submission_planning(id, request, job, savepoint_path, state_root, cut, ownership)
             }
@@ -158,6 +160,17 @@ impl LeaderLoop {
         self.spawn_event_task(async move {
             let result = stores.delete_savepoint(&path, &options.unwrap_or_default()).await;
             LeaderEvent::SavepointDeleted { id, savepoint, result }
+        });
+    }
+
+    fn spawn_failed_savepoint_deletion(&self, job: JobId, path: String) {
+        let stores = self.stores.clone();
+        let location = self.checkpoint_location(&job);
+
+        tokio::spawn(async move {
+            if let Err(error) = async { stores.delete_savepoint(&path, location?.options()).await }.await {
+                tracing::warn!(job = %job, %error, "the files of a failed savepoint remain in `{path}`");
+            }
         });
     }
 

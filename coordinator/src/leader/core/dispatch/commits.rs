@@ -7,12 +7,13 @@
 
 use crate::leader::core::change_traces::TraceUpdate;
 use crate::leader::core::conflicts::check_for_conflict;
+use crate::leader::core::effects::LeaderEffect;
 use crate::leader::core::savepoints::start_savepoint_copy;
 use crate::leader::core::sites::replan_pending_jobs_for_new_sites;
 use crate::leader::core::{LeaderCore, ProposalId};
-use crate::meta::MetaCommand;
 use crate::meta::access::{AccessChange, MemberRecord};
 use crate::meta::fleet::FleetChange;
+use crate::meta::{MetaCommand, SavepointState};
 use ef_proto::error::Error;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::WorkerId;
@@ -167,6 +168,16 @@ impl LeaderCore {
             }
             MetaCommand::Fleet(change) if matches!(*change, FleetChange::AdvanceUpgrade(_)) => {
                 self.upgrades.schedule_immediate_check()
+            }
+            // Only now is it certain that no later leader completes the copy.
+            MetaCommand::SavepointFailed { id, .. } if Feature::Site.is_built() => {
+                if let Some(savepoint) = self.meta.savepoints.get(&id)
+                    && savepoint.state == SavepointState::Failed
+                    && savepoint.epoch.is_some()
+                {
+                    let (job, path) = (savepoint.job.clone(), savepoint.path.clone());
+                    self.outbox.push(LeaderEffect::DeleteFailedSavepoint { job, path });
+                }
             }
             MetaCommand::Site { .. } => {
                 self.notify_workers_of_site_changes();

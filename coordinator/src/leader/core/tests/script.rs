@@ -212,6 +212,7 @@ impl ScriptedCluster {
                 let result = self.copy_error.clone().map_or(Ok(7), Err);
                 events.push_back(LeaderEvent::SavepointCopied { savepoint, result });
             }
+            LeaderEffect::DeleteFailedSavepoint { path, .. } => self.transcript.push(format!("delete {path}")),
             LeaderEffect::DeleteSavepoint { id, savepoint, .. } => {
                 events.push_back(LeaderEvent::SavepointDeleted { id, savepoint, result: Ok(()) })
             }
