@@ -1,5 +1,6 @@
 //! The job that a clause runs, kills and restores, and the rows that it moves.
 
+use super::served_job::ServedJob;
 use anyhow::{Context, Result, bail, ensure};
 use ef_proto::connector::SinkGuarantee;
 use ef_tests::fleet::station::copy_directory;
@@ -41,6 +42,11 @@ impl ContractJob {
             .output(self.directory.join(format!("printed/{}", self.starts)), self.directory.join("log"));
         self.process = Some(run.start()?);
         Ok(())
+    }
+
+    /// Submits the job to an `efctl serve` instead.
+    pub fn serve(self) -> ServedJob {
+        ServedJob::submit(&self.directory, &self.sql)
     }
 
     pub fn kill(&mut self) {

@@ -6,10 +6,12 @@ mod format_clauses;
 mod job;
 mod manual;
 mod option_tables;
+mod served_job;
 mod sink_clauses;
 mod source_clauses;
 
 use anyhow::Result;
+use ef_proto::connector::SinkGuarantee;
 use ef_worker::connector::{self, TableUse};
 use std::path::Path;
 
@@ -17,6 +19,16 @@ use std::path::Path;
 enum Clause {
     /// A kill, a rescale and an older checkpoint keep the declared guarantee. Published data is never replaced.
     Recovery,
+    /// Without options, the guarantee is the strongest that the other side grants. [`Clause::Recovery`] holds it to that.
+    Strongest,
+    /// `efctl stop` and `efctl resume` lose and repeat no row, whatever the guarantee is.
+    Resume,
+    /// An older checkpoint repeats no output without consent.
+    Rewind,
+    /// Rows with different keys stay different rows.
+    DistinctKeys,
+    /// A lost row is counted and appears in `efctl why`, also after a kill, and once the job has ended.
+    Loss,
     /// A subtask without input holds no watermark back.
     Watermark,
     /// An unreachable or missing input is never taken as empty.
@@ -65,6 +77,20 @@ impl Subject {
         }
     }
 
+    /// The guarantee that `efctl explain` shows between the subject and files.
+    fn find_guarantee(self) -> Result<SinkGuarantee> {
+        let work = tempfile::tempdir()?;
+        let directory = work.path();
+
+        let job = match self {
+            Subject::Source(create) => source_clauses::create_plain_job(directory, create(directory).as_ref()),
+            Subject::Generator(declare) => source_clauses::create_copy_job(directory, &declare(directory, false)),
+            Subject::Sink(create) => sink_clauses::create_plain_job(directory, create(directory).as_ref()),
+            Subject::Format(_) | Subject::OpaqueSink => anyhow::bail!("the clause needs an exemption"),
+        };
+        job.find_declared_guarantee()
+    }
+
     fn check(self, clause: Clause) -> Result<()> {
         let work = tempfile::tempdir()?;
         let directory = work.path();
@@ -85,11 +111,17 @@ pub struct Fixture {
     subject: Subject,
     /// The clauses that do not apply, each with the reason.
     exemptions: Vec<(Clause, &'static str)>,
+    /// The strongest guarantee that is possible, and the reason if that is not exactly-once.
+    limit: (SinkGuarantee, &'static str),
 }
 
 impl Fixture {
     fn new(name: &'static str, subject: Subject) -> Fixture {
-        Fixture { name, subject, exemptions: Vec::new() }
+        Fixture { name, subject, exemptions: Vec::new(), limit: (SinkGuarantee::ExactlyOnce, "") }
+    }
+
+    fn limit(self, guarantee: SinkGuarantee, reason: &'static str) -> Fixture {
+        Fixture { limit: (guarantee, reason), ..self }
     }
 
     fn exempt(mut self, clauses: &[Clause], reason: &'static str) -> Fixture {
@@ -99,9 +131,18 @@ impl Fixture {
 
     /// Returns the cell of the table, or the violation.
     fn check(&self, clause: Clause) -> Result<String> {
-        match self.exemptions.iter().find(|(exempt, _)| *exempt == clause) {
-            Some((_, reason)) => Ok(format!("n/a: {reason}")),
-            None => self.subject.check(clause).map(|()| "ok".into()),
+        if let Some((_, reason)) = self.exemptions.iter().find(|(exempt, _)| *exempt == clause) {
+            return Ok(format!("n/a: {reason}"));
+        }
+
+        match (clause, self.limit) {
+            (Clause::Strongest, (expected, reason)) => {
+                let shown = self.subject.find_guarantee()?;
+                anyhow::ensure!(shown == expected, "the guarantee is {}, and not {}", shown.name(), expected.name());
+                Ok(if reason.is_empty() { "ok".into() } else { format!("{}: {reason}", shown.name()) })
+            }
+            (Clause::Rewind, (SinkGuarantee::AtLeastOnce, reason)) => Ok(format!("n/a: {reason}")),
+            _ => self.subject.check(clause).map(|()| "ok".into()),
         }
     }
 }

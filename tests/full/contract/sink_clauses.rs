@@ -3,6 +3,7 @@
 use super::Clause;
 use super::job::{ContractJob, ERROR_TABLE, check_present, check_unique, publish_file, read_objects};
 use anyhow::{Context, Result, bail, ensure};
+use ef_proto::connector::SinkGuarantee;
 use ef_tests::proxy::LinkProxy;
 use ef_tests::wait;
 use serde_json::{Value, json};
@@ -10,7 +11,18 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-pub const ALL: &[Clause] = &[Clause::Recovery, Clause::Keyed, Clause::RefusedRow, Clause::Outage, Clause::Text];
+pub const ALL: &[Clause] = &[
+    Clause::Recovery,
+    Clause::Strongest,
+    Clause::Resume,
+    Clause::Rewind,
+    Clause::Keyed,
+    Clause::DistinctKeys,
+    Clause::RefusedRow,
+    Clause::Loss,
+    Clause::Outage,
+    Clause::Text,
+];
 
 /// The id of the row that [`TestOutput::prepare_refusal`] makes the sink refuse.
 pub const REFUSED_ID: i64 = 5;
@@ -42,6 +54,11 @@ pub trait TestOutput {
         )
     }
 
+    /// Declares the table `output` with the further columns `a` and `b` as its key, and inserts the view `written` into it.
+    fn prepare_composite_key(&mut self) -> Result<String> {
+        Ok(format_composite_insert(&self.format_options()))
+    }
+
     /// Returns a text with which the row [`REFUSED_ID`] cannot be written.
     fn prepare_refusal(&mut self) -> Result<String> {
         bail!("the fixture refuses no rows")
@@ -51,6 +68,13 @@ pub trait TestOutput {
     fn link(&self) -> Option<&LinkProxy> {
         None
     }
+}
+
+pub fn format_composite_insert(options: &str) -> String {
+    format!(
+        "CREATE TABLE output (id BIGINT, text STRING, a STRING, b STRING, PRIMARY KEY (a, b) NOT ENFORCED) WITH ({options});
+         INSERT INTO output SELECT * FROM written;"
+    )
 }
 
 pub fn decode_row(object: &Value) -> Result<OutputRow> {
@@ -67,8 +91,12 @@ pub fn check(clause: Clause, directory: &Path, output: &mut dyn TestOutput) -> R
 
     match clause {
         Clause::Recovery => check_recovery(directory, output),
+        Clause::Resume => check_resume(directory, output),
+        Clause::Rewind => check_rewind(directory, output),
         Clause::Keyed => check_keyed(directory, output),
+        Clause::DistinctKeys => check_distinct_keys(directory, output),
         Clause::RefusedRow => check_refused_row(directory, output),
+        Clause::Loss => check_loss(directory, output),
         Clause::Outage => check_outage(directory, output),
         Clause::Text => check_text(directory, output),
         _ => bail!("not a clause for sinks"),
@@ -85,6 +113,15 @@ fn create_job(directory: &Path, output: &dyn TestOutput, query: &str, options: &
         output.format_insert(&(output.format_options() + options))
     );
     ContractJob::new(directory, &sql)
+}
+
+pub fn create_plain_job(directory: &Path, output: &dyn TestOutput) -> ContractJob {
+    create_job(directory, output, COPY, "")
+}
+
+/// Whether the sink has refused older state, and named the option that allows it.
+fn is_rewind_refused(directory: &Path) -> bool {
+    std::fs::read_to_string(directory.join("log")).is_ok_and(|log| log.contains("sink.allow-output-rewind"))
 }
 
 fn make_rows(ids: Range<i64>) -> Vec<OutputRow> {
@@ -117,7 +154,7 @@ fn await_rows(job: &mut ContractJob, output: &mut dyn TestOutput, expected: &[Ou
 }
 
 fn check_recovery(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
-    let mut job = create_job(directory, output, COPY, "");
+    let mut job = create_plain_job(directory, output);
     let guarantee = job.find_declared_guarantee()?;
 
     job.start(1)?;
@@ -147,15 +184,73 @@ fn check_recovery(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
     job.start(1)?;
     append_rows(directory, &make_rows(60..70))?;
 
-    // A sink may refuse older state, if it names the option that allows it.
-    let is_refused =
-        || std::fs::read_to_string(directory.join("log")).is_ok_and(|log| log.contains("sink.allow-output-rewind"));
-    job.await_ok(|| if is_refused() { Ok(()) } else { check_present(&read_ids(output)?, 0..70) })?;
-    if is_refused() {
+    job.await_ok(|| if is_rewind_refused(directory) { Ok(()) } else { check_present(&read_ids(output)?, 0..70) })?;
+    if is_rewind_refused(directory) {
         job = create_job(directory, output, COPY, ", 'sink.allow-output-rewind' = 'true'");
         job.start(1)?;
     }
     job.await_ok(|| check_present(&read_ids(output)?, 0..70))
+}
+
+fn check_resume(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
+    let job = create_plain_job(directory, output).serve();
+    append_rows(directory, &make_rows(0..10))?;
+    job.await_ok(|| check_present(&read_ids(output)?, 0..10))?;
+
+    append_rows(directory, &make_rows(10..20))?;
+    job.stop()?;
+    append_rows(directory, &make_rows(20..30))?;
+    job.resume()?;
+    job.await_ok(|| check_present(&read_ids(output)?, 0..30))?;
+    job.stop()?;
+    check_unique(&read_ids(output)?, SinkGuarantee::ExactlyOnce)
+}
+
+/// The restored job reads the later input again. The sink must refuse that, or absorb it.
+fn check_rewind(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
+    let mut job = create_plain_job(directory, output);
+    job.start(1)?;
+    deliver_rows(&mut job, directory, output, 0..10)?;
+    job.stop()?;
+    job.back_up(&["state"]);
+
+    job.start(2)?;
+    deliver_rows(&mut job, directory, output, 10..20)?;
+    job.stop()?;
+
+    job.restore(&["state"])?;
+    job.start(1)?;
+    append_rows(directory, &make_rows(20..30))?;
+    job.await_ok(|| if is_rewind_refused(directory) { Ok(()) } else { check_present(&read_ids(output)?, 0..30) })?;
+    check_unique(&read_ids(output)?, SinkGuarantee::ExactlyOnce)
+}
+
+/// Each pair of keys is equal if its values are joined by some separator without escapes.
+fn check_distinct_keys(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
+    const SEPARATORS: [&str; 8] = ["", ":", "_", "/", ",", " ", "=", "\",\""];
+
+    let keys = SEPARATORS.iter().flat_map(|between| [format!("'x{between}1', 'y'"), format!("'x', '1{between}y'")]);
+    let rows: Vec<String> =
+        keys.enumerate().map(|(id, key)| format!("(CAST({id} AS BIGINT), 'plain', {key})")).collect();
+    let view = format!("CREATE VIEW written AS SELECT * FROM (VALUES {}) AS t (id, text, a, b);", rows.join(", "));
+
+    let mut job = ContractJob::new(directory, &format!("{view} {}", output.prepare_composite_key()?));
+    job.start(2)?;
+    job.await_ok(|| check_present(&read_ids(output)?, 0..rows.len() as i64))
+}
+
+fn check_loss(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
+    let mut rows = make_rows(0..10);
+    rows[REFUSED_ID as usize].1 = output.prepare_refusal()?;
+    append_rows(directory, &rows)?;
+
+    // A row in the error table shows that a checkpoint has passed its refusal.
+    let mut job = create_job(directory, output, COPY, ", 'error.table' = 'bad'").serve();
+    job.await_ok(|| {
+        ensure!(!read_objects(&directory.join("bad")).is_empty(), "the error table is empty");
+        Ok(())
+    })?;
+    job.check_single_loss()
 }
 
 fn check_keyed(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
@@ -197,7 +292,7 @@ fn check_refused_row(directory: &Path, output: &mut dyn TestOutput) -> Result<()
 fn check_outage(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
     let set_link =
         |output: &dyn TestOutput, change: fn(&LinkProxy)| output.link().map(change).context("the fixture has no link");
-    let mut job = create_job(directory, output, COPY, "");
+    let mut job = create_plain_job(directory, output);
 
     job.start(1)?;
     deliver_rows(&mut job, directory, output, 0..5)?;
@@ -223,7 +318,7 @@ fn check_text(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
     let rows: Vec<OutputRow> = (0..).zip(SPECIAL_TEXTS.map(String::from)).collect();
     append_rows(directory, &rows)?;
 
-    let mut job = create_job(directory, output, COPY, "");
+    let mut job = create_plain_job(directory, output);
     job.start(1)?;
     await_rows(&mut job, output, &rows)
 }

@@ -9,8 +9,16 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-pub const ALL: &[Clause] =
-    &[Clause::Recovery, Clause::Watermark, Clause::Unreachable, Clause::Unchanged, Clause::Poison];
+pub const ALL: &[Clause] = &[
+    Clause::Recovery,
+    Clause::Strongest,
+    Clause::Resume,
+    Clause::Watermark,
+    Clause::Unreachable,
+    Clause::Unchanged,
+    Clause::Poison,
+    Clause::Loss,
+];
 
 /// Bytes that no format decodes to a row with an id.
 pub const POISON: &str = "{\"id\": \u{0}[[[\n";
@@ -62,6 +70,11 @@ pub trait TestInput {
         true
     }
 
+    /// Whether the input takes rows while no job reads it.
+    fn is_buffered(&self) -> bool {
+        true
+    }
+
     /// Whether no row may be repeated, even if the declared guarantee is weaker because rows can be missed.
     fn forbids_duplicates(&self) -> bool {
         false
@@ -86,10 +99,12 @@ pub fn encode_row(id: i64) -> String {
 pub fn check(clause: Clause, directory: &Path, input: &mut dyn TestInput) -> Result<()> {
     match clause {
         Clause::Recovery => check_recovery(directory, input),
+        Clause::Resume => check_resume(directory, input),
         Clause::Watermark => check_watermark(directory, input),
         Clause::Unreachable => check_unreachable(directory, input),
         Clause::Unchanged => check_unchanged(directory, input),
         Clause::Poison => check_poison(directory, input),
+        Clause::Loss => check_loss(directory, input),
         _ => bail!("not a clause for sources"),
     }
 }
@@ -103,7 +118,15 @@ fn declare_input(input: &dyn TestInput, constraints: &str, options: &str) -> Str
     )
 }
 
-fn create_copy_job(directory: &Path, tables: &str) -> ContractJob {
+pub fn create_plain_job(directory: &Path, input: &dyn TestInput) -> ContractJob {
+    create_copy_job(directory, &declare_input(input, "", ""))
+}
+
+fn create_tolerant_job(directory: &Path, input: &dyn TestInput) -> ContractJob {
+    create_copy_job(directory, &format!("{ERROR_TABLE} {}", declare_input(input, "", ", 'error.table' = 'bad'")))
+}
+
+pub fn create_copy_job(directory: &Path, tables: &str) -> ContractJob {
     ContractJob::new(directory, &format!("{tables} {} SELECT * FROM input;", declare_result("debezium-json")))
 }
 
@@ -117,7 +140,7 @@ fn deliver_rows(job: &mut ContractJob, directory: &Path, input: &mut dyn TestInp
 }
 
 fn check_recovery(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
-    let mut job = create_copy_job(directory, &declare_input(input, "", ""));
+    let mut job = create_plain_job(directory, input);
     let guarantee = job.find_declared_guarantee()?;
     let uniqueness = if input.forbids_duplicates() { SinkGuarantee::ExactlyOnce } else { guarantee };
 
@@ -146,6 +169,20 @@ fn check_recovery(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
     }
     job.stop()?;
     check_unique(&read_ids(directory), uniqueness)
+}
+
+fn check_resume(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    let job = create_plain_job(directory, input).serve();
+    input.append(0..10)?;
+    job.await_ok(|| check_present(&read_ids(directory), 0..10))?;
+    job.stop()?;
+
+    let first_after_resume = if input.is_buffered() { input.append(10..20).map(|()| 20)? } else { 10 };
+    job.resume()?;
+    input.append(first_after_resume..30)?;
+    job.await_ok(|| check_present(&read_ids(directory), 0..30))?;
+    job.stop()?;
+    check_unique(&read_ids(directory), SinkGuarantee::ExactlyOnce)
 }
 
 fn create_window_job(directory: &Path, table: &str) -> ContractJob {
@@ -206,7 +243,7 @@ fn check_unreachable(directory: &Path, input: &mut dyn TestInput) -> Result<()> 
 }
 
 fn check_unchanged(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
-    let mut job = create_copy_job(directory, &declare_input(input, "", ""));
+    let mut job = create_plain_job(directory, input);
     job.start(1)?;
     deliver_rows(&mut job, directory, input, 0..10)?;
 
@@ -223,17 +260,28 @@ fn check_unchanged(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
 
 /// The message is stored before the table has an error table. Adding one must be enough to get past it.
 fn check_poison(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
-    let mut strict = create_copy_job(directory, &declare_input(input, "", ""));
+    let mut strict = create_plain_job(directory, input);
     strict.start(1)?;
     deliver_rows(&mut strict, directory, input, 0..10)?;
     input.append_poison()?;
     wait::until(Duration::from_secs(2), || strict.process().ended());
     strict.kill();
 
-    let mut job =
-        create_copy_job(directory, &format!("{ERROR_TABLE} {}", declare_input(input, "", ", 'error.table' = 'bad'")));
+    let mut job = create_tolerant_job(directory, input);
     job.start(1)?;
     deliver_rows(&mut job, directory, input, 20..30)
+}
+
+fn check_loss(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    let mut job = create_tolerant_job(directory, input).serve();
+    input.append(0..10)?;
+    job.await_ok(|| check_present(&read_ids(directory), 0..10))?;
+
+    // The later rows show that a checkpoint has passed the message.
+    input.append_poison()?;
+    input.append(20..30)?;
+    job.await_ok(|| check_present(&read_ids(directory), 20..30))?;
+    job.check_single_loss()
 }
 
 /// Compares a disturbed run of a generator with an undisturbed run of one subtask.
