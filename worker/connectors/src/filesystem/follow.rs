@@ -108,6 +108,7 @@ impl FilesystemSource {
             if *kind == ScannedFileKind::New && is_mine {
                 let mut input = InputFile::new(found.file.clone(), (0, 0), vec![FileChunk::new(0, OPEN_END)]);
                 (input.row, input.grown_at, input.away) = (found.row, now, !found.followed);
+                input.found_at = Some(now);
                 self.inputs.push(input);
                 fates.push(KnownFileOutcome::ContinuesIn(usize::MAX));
             }

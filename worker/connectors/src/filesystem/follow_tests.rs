@@ -552,3 +552,23 @@ fn a_byte_order_mark_may_come_in_two_pieces() {
     followed.append("a", b"\xbf{\"n\":1}\n");
     assert_eq!(followed.scan(), [1]);
 }
+
+#[test]
+fn files_are_read_by_the_scan_that_found_them_and_then_by_number() {
+    let mut followed = follow("*");
+    let mut read_in_order = |change: &dyn Fn(&Followed)| {
+        change(&followed);
+        followed.setup.clock.fetch_add(INTERVAL, Ordering::Relaxed);
+        numbers(run(&mut followed.source, usize::MAX).0)
+    };
+
+    let write = |it: &Followed| [9, 10, 11].into_iter().for_each(|n| it.append(&format!("x-{n}.log"), rows([n])));
+    assert_eq!(read_in_order(&write), [9, 10, 11]);
+
+    let rotate = |it: &Followed| {
+        it.append("x-11.log", rows([12]));
+        it.rename("x-11.log", "x-11.log.1");
+        it.append("x-11.log", rows([13]));
+    };
+    assert_eq!(read_in_order(&rotate), [12, 13]);
+}

@@ -39,6 +39,8 @@ pub(super) struct InputFile {
     pub away: bool,
     /// For a monitored file: when it last grew.
     pub grown_at: i64,
+    /// When a scan found the file. None: it is known since the start or the checkpoint.
+    pub found_at: Option<i64>,
     /// For a monitored file: set if its compressed data is truncated.
     pub cut: Option<TruncatedArchive>,
     pub lines: LineCounter,
@@ -95,6 +97,7 @@ impl InputFile {
             tail: None,
             away: false,
             grown_at: 0,
+            found_at: None,
             cut: None,
             lines: LineCounter::default(),
             form: None,

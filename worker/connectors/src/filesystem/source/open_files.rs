@@ -9,6 +9,7 @@ use crate::filesystem::input::{FilePartition, InputFile};
 use crate::filesystem::listing::{self, FileCodec};
 use crate::filesystem::order::sort_files;
 use crate::filesystem::reader::FileChunkReader;
+use ef_proto::compact::CompactSort;
 use std::cmp::Reverse;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -69,6 +70,8 @@ impl FilesystemSource {
             let files = self.inputs.iter().map(|input| &input.file).enumerate();
             let mut files: Vec<_> = files.filter(|(index, _)| queued(0, *index).is_some()).collect();
             sort_files(&mut files);
+            // The rest of a rotated file precedes the new file that has taken its name.
+            files.compact_sort_by_key(|(index, _)| self.inputs[*index].found_at);
 
             let ranked = files.into_iter().enumerate().filter_map(|(rank, (index, _))| queued(rank, index));
             ranked.for_each(|file| self.read_order.push(file));
