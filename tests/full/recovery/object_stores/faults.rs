@@ -16,7 +16,8 @@ const ONE_FILE: &str = "CREATE TABLE o (a INT) WITH ('connector' = 'filesystem',
 fn declare_parquet(server: SocketAddr, bucket: &str, options: &str) -> String {
     format!(
         "CREATE TABLE t (a INT) WITH ('connector' = 'filesystem', 'format' = 'parquet', 'path' = 's3://{bucket}/t',
-           'store.endpoint' = 'http://{server}', 'store.access-key' = '{ACCESS_KEY}', 'store.secret-key' = '${{secret:s3}}'{options});"
+           'store.endpoint' = 'http://{server}', 'store.access-key' = '{ACCESS_KEY}',
+           'store.secret-key' = '${{secret:s3}}'{options});"
     )
 }
 

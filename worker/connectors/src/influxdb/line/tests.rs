@@ -195,7 +195,9 @@ proptest! {
     #[test]
     fn each_row_is_read_back_or_refused(
         rows in prop::collection::vec(row(), 1..20),
-        server in prop::sample::select(vec![None, Some("influxdb"), Some("influxdb1"), Some("influxdb3"), Some("questdb"), Some("victoriametrics")]),
+        server in prop::sample::select(vec![
+            None, Some("influxdb"), Some("influxdb1"), Some("influxdb3"), Some("questdb"), Some("victoriametrics"),
+        ]),
     ) {
         let (mut lines, schema) = lines(server);
         let (batch, mut out, mut sent) = (batch(&schema, &rows), Vec::new(), Vec::new());
