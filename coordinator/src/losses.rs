@@ -172,16 +172,26 @@ fn name_buffer_size_option(kind: &OperatorKind) -> &'static str {
     }
 }
 
-/// The warnings on which all subtasks of a source agree that have read rows.
+/// The warnings on which all subtasks of a source agree that have read rows. An urgent one needs no rows, and no agreement
+/// if its subtask has lost input.
 pub fn select_warnings<'a>(subtasks: &[&'a SubtaskLoad], rows_min: u64) -> Vec<&'a InputWarning> {
     let rows: u64 = subtasks.iter().map(|load| load.counts[Counter::RowsIn]).sum();
     let readers = subtasks.iter().filter(|load| load.counts[Counter::RowsIn] > 0);
 
-    let mut selected = Vec::new();
-    for warning in readers.clone().next().map_or(&[][..], |load| &load.warnings) {
-        let is_shared = readers.clone().all(|load| load.warnings.iter().any(|own| own.subject == warning.subject));
-        if is_shared && (warning.is_urgent || rows >= rows_min) {
-            selected.push(warning);
+    let mut selected: Vec<&InputWarning> = Vec::new();
+    for &reporter in subtasks {
+        for warning in &reporter.warnings {
+            let is_same = |other: &InputWarning| other.subject == warning.subject;
+            let is_shared = readers.clone().all(|load| load.warnings.iter().any(is_same));
+            let is_shown = if warning.is_urgent {
+                is_shared || reporter.counts[Counter::LostRows] > 0
+            } else {
+                is_shared && rows >= rows_min.max(1)
+            };
+
+            if is_shown && !selected.iter().copied().any(is_same) {
+                selected.push(warning);
+            }
         }
     }
     selected
