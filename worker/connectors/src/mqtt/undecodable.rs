@@ -3,8 +3,8 @@
 //!
 //! Any client may publish to a topic, and a broker resends unacknowledged messages indefinitely, so no such message may
 //! stop a job permanently. By default it is skipped: it is written to the error table; without one it is counted and
-//! [kept aside](super::bad_message_file), and the first is logged. With `'on-error' = 'fail'` the job fails, but only after a checkpoint that includes the message
-//! has completed. So the next start resumes after it.
+//! [kept aside](super::bad_message_file), and the first is logged. With `'on-error' = 'fail'` the job fails, but only after
+//! a checkpoint that includes the message has completed. So the next start resumes after it.
 
 use super::bad_message_file::BadMessageFile;
 use super::log::record::IngestRecord;

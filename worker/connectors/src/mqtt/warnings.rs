@@ -1,4 +1,4 @@
-//! The warnings of an MQTT source for `efctl why`: messages that the broker has lost, and guarantees that are weaker than declared.
+//! The warnings of an MQTT source for `efctl why`: lost messages, and guarantees that are weaker than declared.
 
 use super::backlog::DEFAULT_QUEUE_LIMIT;
 use super::shared::BrokerGap;

@@ -1,8 +1,8 @@
 //! Decides which filters a source's connection subscribes to, and with which QoS, and checks what the broker grants.
 //!
-//! An MQTT 3.1.1 broker sends its retained messages after every SUBSCRIBE. So checkpoints store the session's filters, and a resumed
-//! session subscribes only to new ones. The session may have lost filters since that checkpoint, and would then stay silent forever.
-//! So once its backlog is read, it subscribes to the known filters again, and skips the retained messages that follow.
+//! An MQTT 3.1.1 broker sends its retained messages after every SUBSCRIBE. So checkpoints store the session's filters, and
+//! a resumed session subscribes only to new ones. It may have lost filters since that checkpoint, and would then stay silent
+//! forever. So once its backlog is read, it subscribes to the known filters again, and skips the retained messages that follow.
 
 use super::{Connection, IngestAckMode, MqttSubscription, UNSUBSCRIBE_ID};
 use crate::mqtt::link::MqttConnectionError;
