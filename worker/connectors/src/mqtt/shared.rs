@@ -370,6 +370,11 @@ impl SharedSlotState {
         lock(&self.state).readable
     }
 
+    /// The end of the records on disk. Later ones may already be read from memory.
+    pub fn synced_end(&self) -> u64 {
+        lock(&self.state).synced
+    }
+
     pub fn pause(&self) {
         self.paused.set(true);
         self.wake.notify_one();

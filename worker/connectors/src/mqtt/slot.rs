@@ -281,7 +281,7 @@ impl MqttSessionSlot {
     /// lost; after it, messages.
     fn skip_damaged_records(&mut self, error: Error) -> Result<()> {
         let Some(reader) = self.reader.as_mut().filter(|_| error.code == ErrorCode::Corrupt) else { return Err(error) };
-        let damage = reader.skip_damage(self.next, self.ingest.shared.end())?;
+        let damage = reader.skip_damage(self.next, self.ingest.shared.synced_end())?;
         let position = self.position();
         self.next = damage.to;
 
