@@ -11,7 +11,6 @@ use ort::session::Session;
 use ort::session::builder::AutoDevicePolicy;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, c_char};
-use std::path::Path;
 
 /// The start of the names of the nodes that EdgeFlow adds to a graph. They do not show that a provider runs the model.
 pub const ADDED_NODES: &str = "edgeflow/";
@@ -24,75 +23,75 @@ pub struct ProviderSession {
 
 /// The error continues "the file …".
 pub fn open_session(file: &[u8], device: DeviceSettings) -> Result<ProviderSession, String> {
-    let session = match device.name {
-        "tensorrt" => open_with_engine_cache(file, device)?,
-        _ => commit_session(file, device, None)?,
-    };
-
-    let description = match device.is_cpu() {
-        true => "onnxruntime on cpu".into(),
-        false => {
-            let nodes = count_nodes(&session).map_err(|cause| explain_unusable(device.name, cause))?;
-            describe_placement(device.name, nodes)?
+    let open = |providers| open_with_providers(file, device.name, providers);
+    match device.name {
+        "cpu" => open(Vec::new()),
+        "cuda" => open(vec![configure_cuda().with_prefer_nhwc(true).build()]),
+        "tensorrt" => open_with_tensorrt(file, device),
+        // With the type AUTO, this provider takes no nodes.
+        "openvino" => {
+            let open_on = |hardware: &str| {
+                let opened =
+                    open(vec![ep::OpenVINO::default().with_device_type(hardware).with_precision("ACCURACY").build()])?;
+                let description = opened.description.replacen("openvino", &format!("openvino's {hardware}"), 1);
+                Ok(ProviderSession { description, ..opened })
+            };
+            open_on("GPU").or_else(|_: String| open_on("NPU")).or_else(|_| open_on("CPU"))
         }
-    };
-    Ok(ProviderSession { session, description })
+        "qnn" => open(vec![ep::QNN::default().with_backend_path("libQnnHtp.so").build()]),
+        name => Err(format!(
+            "is an ONNX model, but 'device' = '{name}' is for LiteRT; accepted: cuda, tensorrt, openvino or qnn"
+        )),
+    }
 }
 
-fn open_with_engine_cache(file: &[u8], device: DeviceSettings) -> Result<Session, String> {
-    let prepare = || {
-        engine_cache::prepare_directory(file, device.computes_in_fp16).map_err(|it| explain_unusable(device.name, it))
-    };
-    let directory = prepare()?;
-
-    // An engine of another version of TensorRT, or one that a kill has cut short, is built again.
-    let opened = commit_session(file, device, Some(&directory)).or_else(|_| {
-        let _ = std::fs::remove_dir_all(&directory);
-        commit_session(file, device, Some(&prepare()?))
-    });
-    opened.inspect_err(|_| drop(std::fs::remove_dir_all(&directory)))
+/// By default, this provider would multiply 32-bit floats with only 10 bits of their mantissa.
+fn configure_cuda() -> ep::CUDA {
+    ep::CUDA::default().with_tf32(false).with_conv_algorithm_search(ep::cuda::ConvAlgorithmSearch::Heuristic)
 }
 
-fn commit_session(file: &[u8], device: DeviceSettings, engines: Option<&Path>) -> Result<Session, String> {
+fn open_with_tensorrt(file: &[u8], device: DeviceSettings) -> Result<ProviderSession, String> {
+    let open = || {
+        let engines = engine_cache::prepare_directory(file, device.computes_in_fp16);
+        let engines = engines.map_err(|cause| explain_unusable(device.name, cause))?;
+        let tensorrt = ep::TensorRT::default().with_fp16(device.computes_in_fp16);
+        let tensorrt = tensorrt.with_engine_cache(true).with_engine_cache_path(engines.display());
+        open_with_providers(file, device.name, vec![tensorrt.build(), configure_cuda().build()])
+            .inspect_err(|_| drop(std::fs::remove_dir_all(&engines)))
+    };
+
+    // The second attempt replaces an engine of another version of TensorRT, or one that a kill has cut short.
+    open().or_else(|_| open())
+}
+
+/// The `providers` are offered the graph's nodes in their order. The CPU takes the rest.
+fn open_with_providers(
+    file: &[u8],
+    device: &str,
+    providers: Vec<ExecutionProviderDispatch>,
+) -> Result<ProviderSession, String> {
+    let is_cpu = providers.is_empty();
     let environment = load_environment()?;
     let options = || -> ort::Result<_> {
         let options = Session::builder(environment)?.with_intra_threads(1)?.with_log_level(LogLevel::Error)?;
         let options = options.with_auto_device(AutoDevicePolicy::PreferCPU)?;
-        Ok(options
-            .with_config_entry("session.record_ep_graph_assignment_info", if device.is_cpu() { "0" } else { "1" })?)
+        Ok(options.with_config_entry("session.record_ep_graph_assignment_info", if is_cpu { "0" } else { "1" })?)
     };
-    let options = options().map_err(|error| format!("cannot be loaded, because ONNX Runtime fails: {error}"))?;
+    let mut options = options().map_err(|error| format!("cannot be loaded, because ONNX Runtime fails: {error}"))?;
 
-    let providers = list_providers(device, engines)?.into_iter().map(ExecutionProviderDispatch::error_on_failure);
-    let options = options.with_execution_providers(Vec::from_iter(providers));
-    let committed = options.map_err(|cause| explain_unusable(device.name, cause))?.commit_from_memory(file);
-    committed.map_err(|cause| match device.is_cpu() {
-        true => format!("is refused by ONNX Runtime: {}", cause.to_string().trim()),
-        false => explain_unusable(device.name, cause),
-    })
-}
+    if is_cpu {
+        let session = options.commit_from_memory(file);
+        let session = session.map_err(|cause| format!("is refused by ONNX Runtime: {}", cause.to_string().trim()))?;
+        return Ok(ProviderSession { session, description: "onnxruntime on cpu".into() });
+    }
 
-/// The providers in the order in which they are offered the graph's nodes. The CPU takes the rest.
-fn list_providers(device: DeviceSettings, engines: Option<&Path>) -> Result<Vec<ExecutionProviderDispatch>, String> {
-    // By default, this provider would multiply 32-bit floats with only 10 bits of their mantissa.
-    let cuda =
-        || ep::CUDA::default().with_tf32(false).with_conv_algorithm_search(ep::cuda::ConvAlgorithmSearch::Heuristic);
-
-    Ok(match (device.name, engines) {
-        ("cpu", _) => Vec::new(),
-        ("cuda", _) => vec![cuda().with_prefer_nhwc(true).build()],
-        ("tensorrt", Some(engines)) => {
-            let tensorrt = ep::TensorRT::default().with_fp16(device.computes_in_fp16);
-            vec![tensorrt.with_engine_cache(true).with_engine_cache_path(engines.display()).build(), cuda().build()]
-        }
-        ("openvino", _) => vec![ep::OpenVINO::default().with_device_type("AUTO").build()],
-        ("qnn", _) => vec![ep::QNN::default().with_backend_path("libQnnHtp.so").build()],
-        (name, _) => {
-            return Err(format!(
-                "is an ONNX model, but 'device' = '{name}' is for LiteRT; accepted: cuda, tensorrt, openvino or qnn"
-            ));
-        }
-    })
+    let open = || -> ort::Result<_> {
+        let providers = Vec::from_iter(providers.into_iter().map(ExecutionProviderDispatch::error_on_failure));
+        let session = options.with_execution_providers(providers)?.commit_from_memory(file)?;
+        Ok((count_nodes(&session)?, session))
+    };
+    let (nodes, session) = open().map_err(|cause| explain_unusable(device, cause))?;
+    Ok(ProviderSession { session, description: describe_placement(device, nodes)? })
 }
 
 pub fn explain_unusable(device: &str, cause: impl ToString) -> String {
