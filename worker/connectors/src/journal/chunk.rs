@@ -64,6 +64,13 @@ pub fn is_whole(chunk: &[u8]) -> bool {
         && u32::from_le_bytes([chunk[20], chunk[21], chunk[22], chunk[23]]) == checksum(chunk)
 }
 
+/// Whether these bytes, which begin with a header, would be an undamaged chunk if the header had their length.
+pub(super) fn is_whole_but_for_length(chunk: &[u8]) -> bool {
+    let mut corrected = chunk.to_vec();
+    corrected[4..8].copy_from_slice(&((chunk.len() - CHUNK_HEAD) as u32).to_le_bytes());
+    is_whole(&corrected)
+}
+
 /// The first record, the number of records, and the body. None: these bytes are not one complete chunk with records.
 pub fn parse_chunk(chunk: &[u8]) -> Option<(u64, u32, &[u8])> {
     let head = ChunkHeader::read(chunk).filter(|head| head.count > 0 && is_whole(chunk))?;

@@ -96,7 +96,7 @@ impl<D: JournalStorage> DurableLog<D> {
 
     /// An error is ignored: an older extent is still true, and only reveals less damage.
     fn store_extent(&mut self) {
-        if self.index.has_files() {
+        if self.index.has_settled_files() {
             let extent = LogExtent { log: self.id, first: self.first_record(), end: self.durable() };
             let _ = self.disk.overwrite(extent::FILE, &extent.encode());
         }

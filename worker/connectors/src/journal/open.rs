@@ -105,15 +105,17 @@ fn scan(
     found: &mut dyn FnMut(RecoveredItem),
 ) -> io::Result<JournalSegment> {
     let mut intact = JournalSegment { first: file.first, end: file.first, bytes: 0 };
-    // The part before the first missing records that may never have been durable.
+    // The part before the first unreadable bytes that may never have been durable.
     let mut before_torn_write = None;
 
     let header_bytes = file.visit_intact_chunks(&mut |at, head, chunk| {
-        if head.first > intact.end {
+        let lacks_records = head.first > intact.end;
+        let lacks_mark = intact.bytes > 0 && at > intact.bytes;
+        if lacks_records {
             found(RecoveredItem::Head(&[]));
-            if intact.end >= durable {
-                before_torn_write.get_or_insert(intact);
-            }
+        }
+        if (lacks_records || lacks_mark) && intact.end >= durable {
+            before_torn_write.get_or_insert(intact);
         }
         if syncs == JournalSyncMode::Each || head.count == 0 {
             before_torn_write = None;

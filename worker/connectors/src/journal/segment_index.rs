@@ -236,8 +236,9 @@ impl SegmentIndex {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    pub fn has_files(&self) -> bool {
-        !self.segments.is_empty()
+    /// Whether the log has files, and they are known to have all its durable records.
+    pub fn has_settled_files(&self) -> bool {
+        !self.segments.is_empty() && !self.rewinding
     }
 
     pub fn first(&self) -> u64 {

@@ -71,6 +71,8 @@ impl SegmentFile<'_> {
 fn search_chunks(bytes: &[u8], first: u64) -> Vec<(usize, ChunkHeader)> {
     let mut found: Vec<(usize, ChunkHeader)> = Vec::new();
     let mut searched = 0;
+    // The offset and the record number after the last match that was the content of a damaged chunk.
+    let mut foreign_end = None;
 
     while let Some(distance) = memchr::memmem::find(&bytes[searched..], chunk::MAGIC) {
         let at = searched + distance;
@@ -81,16 +83,29 @@ fn search_chunks(bytes: &[u8], first: u64) -> Vec<(usize, ChunkHeader)> {
         };
         searched = at + head.bytes;
 
-        // If the damaged chunk still has its header, only its successor may begin inside it: its length is then wrong.
         let (intact_bytes, expected) = found.last().map_or((0, first), |(at, last)| (at + last.bytes, last.end()));
-        let damaged = ChunkHeader::read(&bytes[intact_bytes..at]).filter(|damaged| damaged.first == expected);
-        let is_inside = damaged.is_some_and(|damaged| at - intact_bytes < damaged.bytes && head.first != damaged.end());
-        if is_inside || head.first < first {
+        let skipped = &bytes[intact_bytes..at];
+        let is_foreign = match ChunkHeader::read(skipped).filter(|damaged| damaged.first == expected) {
+            Some(damaged) if damaged.bytes == skipped.len() => false,
+            // A successor begins inside the damaged chunk only if that has a wrong length.
+            Some(damaged) if damaged.bytes > skipped.len() => {
+                head.first != damaged.end() || !chunk::is_whole_but_for_length(skipped)
+            }
+            _ => foreign_end == Some((at, head.first)),
+        };
+        if is_foreign || head.first < first {
+            foreign_end = Some((searched, head.end()));
             continue;
         }
 
-        // Numbers never fall, so earlier matches with higher ones were the content of a damaged chunk.
-        while found.pop_if(|(_, earlier)| earlier.end() > head.first).is_some() {}
+        // Numbers never fall, so earlier matches with higher ones were foreign, and so were those that adjoin them.
+        let mut foreign_start = None;
+        while let Some(&(earlier_at, earlier)) = found.last()
+            && (earlier.end() > head.first || foreign_start == Some(earlier_at + earlier.bytes))
+        {
+            foreign_start = Some(earlier_at);
+            found.pop();
+        }
         found.push((at, head));
     }
     found
@@ -114,18 +129,21 @@ mod tests {
     fn changed_byte_costs_only_its_chunk_even_if_that_contains_another_log() {
         let other_log: Vec<u8> = (0..12).flat_map(|record| seal(record, 1, b"foreign")).collect();
         let records = [(5, b"first".to_vec()), (6, other_log), (7, b"third".to_vec()), (8, b"last".to_vec())];
-        let mut file = SegmentHead { log: 1, first: 5, owner: Vec::new() }.write();
-        let mut owners = vec![None; file.len()];
-        for (record, body) in &records {
-            file.extend(seal(*record, 1, body));
-            owners.resize(file.len(), Some(*record));
-        }
 
-        for (at, owner) in owners.into_iter().enumerate() {
-            let mut damaged = file.clone();
-            damaged[at] ^= 0x10;
-            let intact: Vec<_> = records.iter().filter(|(record, _)| Some(*record) != owner).cloned().collect();
-            assert_eq!(list_bodies(&damaged), intact, "byte {at}");
+        for records in [&records[..], &records[..2]] {
+            let mut file = SegmentHead { log: 1, first: 5, owner: Vec::new() }.write();
+            let mut owners = vec![None; file.len()];
+            for (record, body) in records {
+                file.extend(seal(*record, 1, body));
+                owners.resize(file.len(), Some(*record));
+            }
+
+            for (at, owner) in owners.into_iter().enumerate() {
+                let mut damaged = file.clone();
+                damaged[at] ^= 0x10;
+                let intact: Vec<_> = records.iter().filter(|(record, _)| Some(*record) != owner).cloned().collect();
+                assert_eq!(list_bodies(&damaged), intact, "byte {at}");
+            }
         }
     }
 }
