@@ -58,10 +58,14 @@ fn list_changed_operators(old: &PlannedJob, new: &PlannedJob) -> Vec<ChangedOper
     let restore = PredictedRestore::from_plans(old, new);
 
     let mut changed = Vec::new();
-    for operator in &old.plan.operators {
+    for operator in old.plan.operators.iter().filter(|operator| has_state_to_lose(operator)) {
+        // Queries that have shared an operator may each change it in their own way, or leave it as it is.
+        let mut successors: Vec<_> = restore.list_successors(operator.id).cloned().map(Some).collect();
         let is_unchanged = new.plan.operator(operator.id).is_some() && restore.keeps_own_state(operator.id);
-        if has_state_to_lose(operator) && !is_unchanged {
-            let successor = restore.find_successor(operator.id).cloned();
+        if successors.is_empty() && !is_unchanged {
+            successors.push(None);
+        }
+        for successor in successors {
             changed.push(ChangedOperator { operator: operator.clone(), successor });
         }
     }
@@ -99,10 +103,10 @@ impl PredictedRestore {
         !self.forced_empty.contains(&operator) && !self.reassigned.contains(&operator)
     }
 
-    fn find_successor(&self, old_operator: OperatorId) -> Option<&StateInheritance> {
+    fn list_successors(&self, old_operator: OperatorId) -> impl Iterator<Item = &StateInheritance> {
         self.transfers
             .iter()
-            .find(|transfer| transfer.old == old_operator && !self.forced_empty.contains(&transfer.new))
+            .filter(move |transfer| transfer.old == old_operator && !self.forced_empty.contains(&transfer.new))
     }
 }
 

@@ -265,7 +265,7 @@ fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
         .expect("cancelled");
     let settings = format!("{EVERY_SECOND} SET 'restart-strategy.type' = 'none';");
     cluster.replan = Some(plan(&settings, 1, &[]));
-    let job = submit(&mut cluster, text(SQL)).expect("it is planned").job;
+    let job = submit(&mut cluster, SubmitRequest { fresh: true, ..text(SQL) }).expect("it is planned").job;
     cluster.pass(1_000);
     cluster.fails("w1", COPIES, "the disk is full");
     assert_eq!((cluster.job(&job).state, held(&gateway)), (JobState::Failed, vec![(job.clone(), 1, true)]));

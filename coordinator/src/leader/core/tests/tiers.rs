@@ -12,6 +12,11 @@ use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// A job that repeats no other, because it has its own name and variables.
+fn named(name: &str) -> SubmitRequest {
+    SubmitRequest { name: name.into(), vars: BTreeMap::from([("job".into(), name.into())]), ..text(SQL) }
+}
+
 #[test]
 fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
     let mut cluster = ScriptedCluster::new();
@@ -25,7 +30,6 @@ fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
     // The regional site has gateways as children and forwards their SQL to them.
     let state = SiteState { tiers: vec!["gateway".into(), "cloud".into()], ..SiteState::default() };
     regional.reports_event(&mut cluster, state).expect("heard");
-    let named = |name: &str| SubmitRequest { name: name.into(), ..text(SQL) };
     let response = submit(&mut cluster, named("second")).expect("planned");
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Gateway, Tier::Regional, Tier::Cloud]);
     assert!(regional.wanted().contains(&(response.job, 1)));
@@ -118,7 +122,7 @@ fn job_on_a_gateway_worker_stays_there_with_a_new_revision() {
     cluster.pass(3_000);
     submit(&mut cluster, replace(SQL)).expect("it fits");
     assert_eq!(cluster.cut.take(), None);
-    submit(&mut cluster, text(SQL)).expect("planned");
+    submit(&mut cluster, named("second")).expect("planned");
     assert_eq!(cluster.cut.take().expect("a new job is divided").tiers, [Tier::Gateway, Tier::Cloud]);
 }
 
