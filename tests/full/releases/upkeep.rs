@@ -92,6 +92,11 @@ pub fn numbers(place: &str) -> String {
     )
 }
 
+/// Lets the sink of [`numbers`] write the rows since a backup again.
+pub fn allow_rewind(sql: &str) -> String {
+    sql.replace("'path' = 'kept',", "'path' = 'kept', 'sink.allow-output-rewind' = 'true',")
+}
+
 #[test]
 fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -127,7 +132,7 @@ fn backup_is_restored_and_moved_and_leaves_the_original_alone() {
     service
         .ctl
         .wait_job(&job, "a refusal", PATIENCE, |row| row["cause"].to_string().contains("sink.allow-output-rewind"));
-    let rewinding = numbers("").replace("'path' = 'kept',", "'path' = 'kept', 'sink.allow-output-rewind' = 'true',");
+    let rewinding = allow_rewind(&numbers(""));
     service.ctl.efctl(&["submit", &service.ctl.write_sql("numbers", &rewinding), "--replace", &job]).success();
     service.await_progress(&job);
     service.ctl.efctl(&["stop", &job, "--wait"]).success();

@@ -4,7 +4,7 @@
 mod pages;
 mod tutorial;
 
-use crate::full::releases::upkeep::{numbers, written};
+use crate::full::releases::upkeep::{allow_rewind, numbers, written};
 use ef_tests::efctl;
 use ef_tests::prerequisite::require_root;
 use pages::{ManualPage, pages, root};
@@ -309,7 +309,7 @@ fn upgrade_backup_and_restore_work_as_documented() {
     require_root();
     let work = clone();
     let work = work.path();
-    std::fs::write(work.join("hot.sql"), numbers("")).expect("writable");
+    std::fs::write(work.join("hot.sql"), allow_rewind(&numbers(""))).expect("writable");
     let page = pages().into_iter().find(|page| page.name == "docs/operate/upgrade.md").expect("it is there");
     let steps: String = page.examples().into_iter().map(|example| example.text).collect();
     let script = format!("{MACHINE}set -x\n{steps}\nruns\nefctl stop hot --wait\n");
