@@ -66,6 +66,17 @@ fn options(output: &str) -> BTreeSet<(&str, &str)> {
     options
 }
 
+/// The defaults that were changed on purpose, each with an upgrade step: the connector, the option and its default today.
+const CHANGED_DEFAULTS: [(&str, &str, &str); 7] = [
+    ("mqtt", "qos", "-"),
+    ("redis", "key.from-primary-key", "-"),
+    ("redis", "sink.delivery-guarantee", "-"),
+    ("postgres", "sink.delivery-guarantee", "exactly-once"),
+    ("postgres", "scan.delay", "-"),
+    ("jdbc", "sink.delivery-guarantee", "exactly-once"),
+    ("jdbc", "scan.delay", "-"),
+];
+
 #[test]
 fn released_connector_options_exist_with_their_defaults() {
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -74,7 +85,12 @@ fn released_connector_options_exist_with_their_defaults() {
     for section in lists.iter().flat_map(|list| list.split("$ efctl connectors ").skip(1)) {
         let (name, released) = section.split_once('\n').expect("a name and its options");
         let output = EfctlRun::new(work.path(), &["connectors", name]).done().success().stdout;
-        let (released, current) = (options(released), options(&output));
+        let update = |(option, default)| {
+            let change = CHANGED_DEFAULTS.iter().find(|change| (change.0, change.1) == (name, option));
+            (option, change.map_or(default, |change| change.2))
+        };
+        let released: BTreeSet<(&str, &str)> = options(released).into_iter().map(update).collect();
+        let current = options(&output);
         assert!(released.is_subset(&current), "{name} lacks {:?}", released.difference(&current));
         compared += released.len();
     }
