@@ -1,5 +1,5 @@
-//! Tells a failure of a device from a row that cannot be scored. Such a row gets NULL outputs, because a restart would only read
-//! it again. A device's failure says nothing about the rows, so it fails the task, and they are scored after the restart.
+//! Distinguishes a failure of a device from a row that cannot be scored. Such a row gets NULL outputs, because a restart would
+//! only read it again. A device's failure fails the task, and the rows are scored after the restart.
 
 use crate::error::{Error, ErrorCode};
 

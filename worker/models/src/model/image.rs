@@ -185,7 +185,7 @@ impl ImageModel {
         Some(device.count_inputs_in_flight_max().div_ceil(self.tiles.0 * self.tiles.1).max(cores()))
     }
 
-    /// Tells the device that an image is about to be decoded, so that a batch may wait for it.
+    /// Notifies the device that an image is about to be decoded, so that a batch may wait for it.
     pub(super) fn announce_image(&self) -> Option<Announcement<DeviceImage, Vec<Tensor>>> {
         let ImageBackend::Device(device) = &self.backend else { return None };
         Some(device.batcher.announce(self.tiles.0 * self.tiles.1))

@@ -1,5 +1,5 @@
 //! Gathers the inputs of all threads into batches for a device. Each session has a thread that runs the batches that the
-//! [`BatchQueue`] gives it. A failed call fails each of its inputs, and the next call is tried anew.
+//! [`BatchQueue`] gives it. A failed call fails each of its inputs, and the next call is a new attempt.
 
 mod queue;
 #[cfg(test)]
