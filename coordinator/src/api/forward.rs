@@ -70,6 +70,8 @@ const REDIAL: Duration = Duration::from_millis(50);
 const LAST_ANSWER: Duration = Duration::from_millis(200);
 /// Maximum number of concurrently forwarded requests, each with a connection: a few streams for each of thousands of sites.
 const FORWARDED_MAX: usize = 16_384;
+/// Maximum size of a call that needs no login. These carry a name, a key and a token.
+const ANONYMOUS_BYTES_MAX: usize = 64 << 10;
 
 /// The caller's connection to the coordinator that forwards its request.
 #[derive(Serialize, Deserialize)]
@@ -297,6 +299,15 @@ impl LeaderForwarder {
                 return refuse(not_leader());
             }
         } else if needs(&path).is_some() && !OWN_CALLS.contains(&path.as_str()) {
+            // Anybody may make these calls, so one that stalls must not hold a connection to the leader.
+            if needs(&path) == Some(RequiredPermission::Nothing) {
+                let (head, body) = request.into_parts();
+                match axum::body::to_bytes(axum::body::Body::new(body), ANONYMOUS_BYTES_MAX).await {
+                    Ok(bytes) => request = Request::from_parts(head, Body::new(axum::body::Body::from(bytes))),
+                    Err(error) => return refuse(Error::invalid(format!("cannot read the request: {error}"))),
+                }
+            }
+
             match self.connect(GRPC_LEADER_WAIT).await {
                 Err(error) => return refuse(error),
                 Ok(None) => {}
