@@ -34,6 +34,7 @@ fn endless() -> SourceConnector {
 fn sites() -> SourceConnector {
     SourceConnector::Bridge(BridgeSourceOptions {
         stream: "s".into(),
+        token: None,
         listen: String::new(),
         on_gap: BridgeGapPolicy::Continue,
         max_hold_ms: None,

@@ -3,6 +3,7 @@
 use super::options::{OptionError, TableOptions};
 use super::{OptionSpec, units};
 use crate::ids::OperatorId;
+use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
 pub const LOG_SIZE_ACCEPTED: &str = "a size of at least 4 mb like '64 mb', '10 gb'";
@@ -52,6 +53,9 @@ pub struct BridgeSinkOptions {
     pub site: String,
     /// The address of the parent's table that receives the rows. Empty: the worker's own coordinator relays them to the parent.
     pub address: String,
+    /// `'token'`: presented to the table at `address`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<SecretTemplate>,
     /// `'log.max-size'`: disk space for buffered rows.
     pub log_bytes: u64,
     /// If set, the oldest rows are dropped when the on-disk buffer of unsent rows is full. Otherwise the job blocks.
@@ -103,6 +107,9 @@ pub struct BridgeSourceOptions {
     /// The address and port on which the source accepts rows from child sites. Empty: they connect through the worker's
     /// own gRPC service.
     pub listen: String,
+    /// `'token'`: required of the senders at `listen`. Without one, only this process's account and root may send.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<SecretTemplate>,
     pub on_gap: BridgeGapPolicy,
     /// `'offline.max-hold'` of the table at the sites: a site that is offline for longer no longer holds back the parent's event
     /// time. `None`: no limit.

@@ -168,26 +168,44 @@ fn webhook_without_a_token_refuses_other_accounts() {
 }
 
 #[test]
-fn bridge_refuses_other_accounts() {
-    let work = tempfile::tempdir().expect("a temporary directory");
-    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
-    let interval = "SET 'execution.checkpointing.interval' = '200 ms';";
-    let table = "CREATE TABLE t (n INT) WITH ('connector' = 'bridge', 'stream' = 's'";
-    let receive = format!("{interval} {table}, 'listen' = '{address}'); SELECT * FROM t;");
-    let mut receiver = EfctlRun::sql(work.path(), &receive).args(&["--state-dir", "state"]).start().expect("it starts");
-    let format_sender = |site: &str, n: u32| {
-        format!("{interval} {table}, 'site' = '{site}', 'address' = '{address}'); INSERT INTO t VALUES ({n});")
-    };
-
+fn bridge_takes_rows_from_its_own_account_or_with_its_token() {
     let other = OtherAccount::create();
-    let run = prepare_efctl(&other, &address, &["run", "-e", &format_sender("other", 666), "--state-dir", "state"]);
-    let logged = work.path().join("other.err");
-    let mut refused = run.output(work.path().join("other.out"), logged.clone()).start().expect("it starts");
-    let is_told = || std::fs::read_to_string(&logged).is_ok_and(|text| text.contains("own account and root"));
-    refused.until(is_told).expect("it learns why");
+    let token = ", 'token' = '${secret:bridge}'";
+    // The receiver's option, and for each sender: whether it is `nobody`, its secret, and why it is refused.
+    for (option, senders) in [
+        ("", [(true, "", Some("own account and root")), (false, "", None)]),
+        (token, [(false, "wrong", Some("differs from the receiving")), (true, "sesame", None)]),
+    ] {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        let address = format!("127.0.0.1:{}", ports::free(1)[0]);
+        let table = format!(
+            "SET 'execution.checkpointing.interval' = '200 ms';
+             CREATE TABLE t (site_name STRING) WITH ('connector' = 'bridge', 'stream' = 's'{option}"
+        );
+        let run = EfctlRun::sql(work.path(), &format!("{table}, 'listen' = '{address}'); SELECT * FROM t;"));
+        let mut receiver =
+            run.args(&["--state-dir", "state"]).env("EDGEFLOW_SECRET_BRIDGE", "sesame").start().expect("it starts");
 
-    let own = tempfile::tempdir().expect("a temporary directory");
-    EfctlRun::sql(own.path(), &format_sender("own", 777)).args(&["--state-dir", "state"]).done().success();
-    assert!(wait::until(PATIENCE, || receiver.printed().contains("777")) && !receiver.ended());
-    assert!(!receiver.printed().contains("666"), "{}", receiver.printed());
+        for (is_nobody, secret, refusal) in senders {
+            let site = if refusal.is_some() { "refused" } else { "admitted" };
+            let sql = format!("{table}, 'site' = '{site}', 'address' = '{address}'); INSERT INTO t VALUES ('{site}');");
+            let args = ["run", "-e", &sql, "--state-dir", site];
+            let run =
+                if is_nobody { prepare_efctl(&other, &address, &args) } else { EfctlRun::new(work.path(), &args) };
+            let logged = work.path().join(format!("{site}.err"));
+            let run = run.env("EDGEFLOW_SECRET_BRIDGE", secret).output(work.path().join("sender.out"), logged.clone());
+
+            match refusal {
+                None => drop(run.done().success()),
+                Some(reason) => {
+                    let is_told = || std::fs::read_to_string(&logged).is_ok_and(|text| text.contains(reason));
+                    let _sender = run.start().expect("it starts");
+                    assert!(wait::until(PATIENCE, is_told), "{:?}", std::fs::read_to_string(&logged));
+                }
+            }
+        }
+
+        assert!(wait::until(PATIENCE, || receiver.printed().contains("admitted")) && !receiver.ended());
+        assert!(!receiver.printed().contains("refused"), "{}", receiver.printed());
+    }
 }

@@ -40,6 +40,7 @@ mod tests {
         let bridge = |drops_oldest| {
             SinkConnector::Bridge(BridgeSinkOptions {
                 stream: "s".into(),
+                token: None,
                 site: "a".into(),
                 address: String::new(),
                 log_bytes: 1 << 30,

@@ -5,6 +5,7 @@
 //! answers such as acknowledgements (`Down`). The sessions and the task share one [`ReceiverHub`] behind a lock.
 
 use super::receiver::{Action, BridgeReceiver, Event, ReceivedChunk};
+use super::token::BridgeToken;
 use super::{KEEPALIVE_RECEIVER, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
 use crate::error::{Error, ErrorCode, ErrorContext as _, Result, causes};
 use crate::journal;
@@ -14,7 +15,6 @@ use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Up};
-use ef_tls::PeerInfo;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -205,7 +205,7 @@ pub struct BridgeListener {
 }
 
 impl BridgeListener {
-    pub fn start(address: &str, hub: SharedReceiverHub) -> Result<BridgeListener> {
+    pub fn start(address: &str, token: BridgeToken, hub: SharedReceiverHub) -> Result<BridgeListener> {
         let socket_address: SocketAddr = address.parse().invalid(|| format!("address `{address}`"))?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -217,7 +217,7 @@ impl BridgeListener {
         let thread = std::thread::Builder::new().name("bridge-down".into()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    Err(error) = serve(socket_address, hub.clone()) => lock(&hub).failure = Some(error),
+                    Err(error) = serve(socket_address, token, hub.clone()) => lock(&hub).failure = Some(error),
                     () = stopped.notified() => {}
                 }
             });
@@ -238,7 +238,7 @@ impl Drop for BridgeListener {
     }
 }
 
-async fn serve(address: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
+async fn serve(address: SocketAddr, token: BridgeToken, hub: SharedReceiverHub) -> Result<()> {
     let bind_with_retries = async {
         loop {
             match TcpIncoming::bind(address) {
@@ -255,7 +255,7 @@ async fn serve(address: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
         ));
     };
 
-    let service = BridgeServer::new(Service { hub }).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
+    let service = BridgeServer::new(Service { token, hub }).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
     let server = Server::builder()
         // Use a large HTTP/2 window: the receiver's own flow control already limits the unread data.
         .initial_stream_window_size(2 * WINDOW_BYTES as u32)
@@ -271,6 +271,7 @@ async fn serve(address: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
 
 /// The gRPC service on a source's own port, which receives rows from child sites.
 struct Service {
+    token: BridgeToken,
     hub: SharedReceiverHub,
 }
 
@@ -279,14 +280,7 @@ impl bridge_server::Bridge for Service {
     type LinkStream = BridgeAnswerStream;
 
     async fn link(&self, request: Request<Streaming<Up>>) -> std::result::Result<Response<BridgeAnswerStream>, Status> {
-        let Some(peer) = request.extensions().get::<PeerInfo>().filter(|peer| peer.is_own_account) else {
-            return Err(Status::failed_precondition(
-                "the receiving table accepts rows only from its own account and root; run the sending job, or the end of \
-                 its tunnel, under that account",
-            ));
-        };
-
-        peer.connection.keep();
+        self.token.admit(&request)?;
         Ok(Response::new(spawn_site_session(self.hub.clone(), None, request.into_inner())))
     }
 }

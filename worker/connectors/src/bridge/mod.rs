@@ -51,6 +51,7 @@ mod source;
 mod source_positions;
 #[cfg(test)]
 mod tests;
+mod token;
 mod uplink;
 mod waiting;
 

@@ -34,6 +34,11 @@ const LISTEN: OptionSpec = OptionSpec::new(
     ADDRESS_ACCEPTED,
     "Required in the cloud: address and port on which the table accepts connections from sites.",
 );
+const TOKEN: OptionSpec = OptionSpec::new(
+    "token",
+    OptionSpec::SECRET,
+    "Token that both tables must share; without it, the cloud's table accepts only its job's own account and root.",
+);
 const ON_GAP: OptionSpec = OptionSpec::new(
     "on-gap",
     "'fail' or 'continue'",
@@ -42,13 +47,14 @@ const ON_GAP: OptionSpec = OptionSpec::new(
 .or("fail");
 
 /// All options of the connector.
-pub const OPTIONS: &[&OptionSpec] = &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &LISTEN, &ON_GAP];
+pub const OPTIONS: &[&OptionSpec] = &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &LISTEN, &TOKEN, &ON_GAP];
 
 pub(super) fn parse_sink_options(options: &mut TableOptions) -> Result<BridgeSinkOptions, OptionError> {
     let log_bytes = LOG_SIZE.given(options, parse_log_bytes)?;
     let uplink = UplinkOptions::parse(options)?;
     Ok(BridgeSinkOptions {
         stream: STREAM.get(options, parse_name)?,
+        token: TOKEN.secret(options)?,
         site: SITE.get(options, parse_name)?,
         address: SITE_ADDRESS.get(options, parse_loopback_address)?,
         log_bytes: log_bytes.or(uplink.log_bytes).unwrap_or(BridgeSinkOptions::LOG_BYTES),
@@ -63,6 +69,7 @@ pub(super) fn parse_source_options(options: &mut TableOptions) -> Result<BridgeS
     let on_gap = ON_GAP.choice(options, [("fail", BridgeGapPolicy::Fail), ("continue", BridgeGapPolicy::Continue)])?;
     Ok(BridgeSourceOptions {
         stream: STREAM.get(options, parse_name)?,
+        token: TOKEN.secret(options)?,
         listen: LISTEN.get(options, parse_loopback_address)?,
         on_gap,
         // The planner sets the remaining fields when it splits a job across sites.

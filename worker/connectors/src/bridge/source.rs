@@ -16,6 +16,7 @@ use super::rows::ChunkDecoder;
 use super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
 use super::slow_clock::limit_clock_watermark;
 use super::source_positions::ArrivedPositions;
+use super::token::BridgeToken;
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::journal::{CHUNK_HEAD, LogDamage};
@@ -196,7 +197,10 @@ impl BridgeSource {
         // Without an address of its own, the source is reached through the process's shared gRPC service.
         let (listener, registration) = match options.listen.as_str() {
             "" => (None, Some(context.bridges.register_source(&options.stream, hub.clone()))),
-            address => (Some(BridgeListener::start(address, hub.clone())?), None),
+            address => {
+                let token = BridgeToken::load(options.token.as_ref(), &context.secrets)?;
+                (Some(BridgeListener::start(address, token, hub.clone())?), None)
+            }
         };
 
         let now_ms = clock();

@@ -85,6 +85,7 @@ fn of_site(
 fn options(site: &str, address: &str) -> connector::BridgeSinkOptions {
     connector::BridgeSinkOptions {
         stream: "s".into(),
+        token: None,
         site: site.into(),
         address: address.into(),
         log_bytes: 4 << 20,
@@ -149,6 +150,7 @@ impl Above {
         let max_hold_ms = Some(HOLD_MS as u64);
         let options = connector::BridgeSourceOptions {
             stream: "s".into(),
+            token: None,
             listen: at.address.clone(),
             on_gap,
             max_hold_ms,

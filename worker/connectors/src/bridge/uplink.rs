@@ -9,6 +9,7 @@ use super::identity::StreamIdentity;
 use super::progress::SharedProgress;
 use super::rows::LOST_RECORDS;
 use super::sender::{Action, BridgeSender, Event};
+use super::token::BridgeToken;
 use super::{PAUSE_MAX, PAUSE_MIN};
 use crate::error::{Error, ErrorCode, ErrorContext, Result, causes};
 use crate::journal::{ChunkHeader, JournalReader, seal};
@@ -34,6 +35,7 @@ pub struct BridgeUplink {
     /// The table's name, used in error and log messages.
     pub name: String,
     pub parent: ParentEndpoint,
+    pub token: BridgeToken,
     pub rate_limit: RateLimitShare,
     pub progress: Arc<SharedProgress>,
     /// Reports whether the parent site is reachable. The job keeps running without it, and rows wait on the disk.
@@ -165,7 +167,8 @@ impl BridgeUplink {
         let mut sendable = self.progress.sendable_records();
 
         let mut actions = self.queue_first_hello(sendable.start, sendable.end, &to_parent)?;
-        let mut answers = BridgeClient::new(connection).link(ReceiverStream::new(messages)).await?.into_inner();
+        let request = self.token.attach(ReceiverStream::new(messages));
+        let mut answers = BridgeClient::new(connection).link(request).await?.into_inner();
         let mut pending: Option<PendingChunk> = None;
 
         loop {

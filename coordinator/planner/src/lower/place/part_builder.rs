@@ -190,6 +190,7 @@ impl<'a> JobPartBuilder<'a> {
     fn build_bridge_source_options(&self, port: OutputPort, to: Tier, id: OperatorId) -> BridgeSourceOptions {
         BridgeSourceOptions {
             stream: self.stream_name(id),
+            token: None,
             // Without an address, sites connect through the worker's own gRPC service.
             listen: String::new(),
             // If one site has lost rows, continue after the gap instead of failing, so that the rows of other sites
@@ -210,6 +211,7 @@ impl<'a> JobPartBuilder<'a> {
         let UplinkOptions { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
         let bridge = BridgeSinkOptions {
             stream: self.stream_name(id),
+            token: None,
             site: self.spec.site.clone(),
             // Without an address, the site's coordinator relays the rows to its parent.
             address: String::new(),

@@ -57,6 +57,7 @@ impl RandomPlanGenerator {
             3 => SourceConnector::Mqtt(self.mqtt_source()),
             4 => SourceConnector::Bridge(BridgeSourceOptions {
                 stream: self.text(),
+                token: None,
                 listen: self.text(),
                 on_gap: self.any(),
                 max_behind_ms: None,
@@ -162,6 +163,7 @@ impl RandomPlanGenerator {
             6 => SinkConnector::Mqtt(self.mqtt_sink()),
             7 => SinkConnector::Bridge(BridgeSinkOptions {
                 stream: self.text(),
+                token: None,
                 site: self.text(),
                 address: self.text(),
                 log_bytes: self.number(),

@@ -14,6 +14,7 @@ fn source(fields: Vec<Field>) -> plan::Source {
         table: "t".into(),
         connector: SourceConnector::Bridge(BridgeSourceOptions {
             stream,
+            token: None,
             listen,
             on_gap: BridgeGapPolicy::Fail,
             max_hold_ms: None,

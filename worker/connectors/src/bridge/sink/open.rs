@@ -15,6 +15,7 @@ use crate::bridge::rate::HourlyWriteRate;
 use crate::bridge::rows::{ChunkEncoder, ChunkEncoding, SiteEventTime};
 use crate::bridge::sender::BridgeSender;
 use crate::bridge::source_positions::SourceRunRecorder;
+use crate::bridge::token::BridgeToken;
 use crate::bridge::uplink::BridgeUplink;
 use crate::bridge::waiting::BacklogTracker;
 use crate::disk_budget::DiskUse;
@@ -92,6 +93,7 @@ impl BridgeSink {
         let uplink = BridgeUplink {
             name: name.clone(),
             parent,
+            token: BridgeToken::load(options.token.as_ref(), &context.secrets)?,
             rate_limit: context.bridges.join_rate_limit(options.rate_limit, options.urgent),
             progress: progress.clone(),
             stall_reporter: context.stall_reasons.reporter(),
