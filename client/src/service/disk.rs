@@ -238,7 +238,7 @@ impl Disk {
         let there = reserve.metadata().map_or(0, |file| file.len());
         if there < self.reserve_bytes && self.room.available_bytes(DiskUse::Uplink, u64::MAX) > self.reserve_bytes {
             // Write actual zeros, because a sparse file reserves no space.
-            let written = std::fs::write(&reserve, vec![0; self.reserve_bytes as usize]);
+            let written = write_private_file(&reserve, &vec![0; self.reserve_bytes as usize]);
             if let Err(error) = written {
                 tracing::debug!("cannot reserve disk space for the next start yet: {error}");
             }
@@ -258,7 +258,7 @@ impl Disk {
         let aside = self.data_dir.join("rate.json.new");
         let rate = serde_json::to_vec(&self.rate).expect("plain numbers");
         // Ignore errors when saving the write rate: it is only an estimate.
-        let _ = std::fs::write(&aside, rate).and_then(|()| std::fs::rename(&aside, &path));
+        let _ = write_private_file(&aside, rate.as_ref()).and_then(|()| std::fs::rename(&aside, &path));
     }
 }
 
@@ -269,6 +269,10 @@ pub(super) fn parse_limit(text: &str, disk_bytes: u64) -> Result<u64, Error> {
             "--disk: found '{text}'; accepted: a size like '10 gb', 32 mb at least, or a share of the disk like '50 %'"
         ))
     })
+}
+
+fn write_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    io::Write::write_all(&mut ef_store::write_privately().create(true).truncate(true).open(path)?, content)
 }
 
 #[cfg(test)]

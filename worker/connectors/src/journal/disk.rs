@@ -73,7 +73,7 @@ impl JournalStorage for JournalDirectory {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        self.open = Some(OpenOptions::new().create_new(true).write(true).open(path)?);
+        self.open = Some(ef_store::write_privately().create_new(true).open(path)?);
         self.begun = Some(name.to_owned());
         Ok(())
     }

@@ -317,7 +317,7 @@ fn describe_other_account() -> InputWarning {
         subject: "the webhook refuses the requests of another account of this machine".into(),
         detail: "because it has no token".into(),
         remedy: "Set 'listen.token', and let the sender pass that token.".into(),
-        is_urgent: false,
+        is_urgent: true,
     }
 }
 

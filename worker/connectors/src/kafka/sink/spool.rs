@@ -83,7 +83,7 @@ impl KafkaSpool {
             })?;
             self.files += 1;
             let path = directory.join(format!("{:08}.rows", self.files));
-            let file = File::create(&path).unavailable(|| {
+            let file = ef_store::write_privately().create(true).truncate(true).open(&path).unavailable(|| {
                 format!("cannot create the file `{}` for the Kafka sink's buffered rows", path.display())
             })?;
             self.file = Some((file, path));
