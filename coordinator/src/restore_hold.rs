@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const ORIGIN: &str = "origin";
 const RESTORED: &str = "restored";
 
-/// Tells callers and the log why credentials are refused.
+/// Explains to callers and in the log why credentials are refused.
 pub const HOLD_REASON: &str = "the coordinator's data directory is a copy, which may lack revocations, so tokens and \
     certificates are suspended; its owner repeats any revocations, and runs `efctl token confirm`";
 

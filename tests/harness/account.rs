@@ -27,7 +27,7 @@ pub fn act_as_nobody<T: Send>(body: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// A home directory of `nobody`, and a host that runs programs under that account.
+/// A home directory of `nobody`, and a host that runs commands under that account.
 pub struct OtherAccount {
     pub home: TempDir,
     pub host: TestHost,

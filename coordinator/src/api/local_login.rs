@@ -1,4 +1,4 @@
-//! Who needs no stored token on a listener without TLS: this process's own account, root, and whoever has the link to the
+//! Who needs no stored token on a listener without TLS: this process's own account, root, and a caller with the link to the
 //! web UI that the process prints when it starts. Other accounts of the machine log in like remote users.
 
 use ef_proto::error::{Error, ErrorCode};

@@ -1,4 +1,4 @@
-//! Ends the suspension of a copied data directory's credentials where nobody needs to confirm them: if there are none, or
+//! Ends the suspension of a copied data directory's credentials where they need no confirmation: if there are none, or
 //! if this coordinator follows a leader whose credentials are valid.
 
 use super::{GroupMember, lock};

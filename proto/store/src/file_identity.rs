@@ -1,4 +1,4 @@
-//! Tells a file from its copies, which have the same content and may have the same modification time.
+//! Distinguishes a file from its copies, which have the same content and may have the same modification time.
 
 use std::fs::File;
 use std::io;

@@ -24,12 +24,12 @@ fn find_account(peer: SocketAddr, own: SocketAddr) -> Option<u32> {
         return None;
     }
 
-    // A kernel without diagnostics says "not found" too, but then also about this process's end.
+    // A kernel without diagnostics reports "not found" too, but then also about this process's end.
     let owner = match ask_diagnostics(peer, own) {
         None if ask_diagnostics(own, peer).is_none() => search_proc(peer, own),
         answer => answer,
     };
-    // A socket that its process has closed has no inode, and is reported as root's whoever opened it.
+    // A socket that its process has closed has no inode, and is reported as root's regardless of its owner.
     owner.filter(|owner| owner.inode != 0).map(|owner| owner.uid)
 }
 

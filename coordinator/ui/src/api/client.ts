@@ -45,7 +45,7 @@ export async function request(route: string, init: RequestInit = {}): Promise<Re
   try {
     return await send(route, init, token);
   } catch (error) {
-    // The user may have logged in again while this request was under way.
+    // The user may have logged in again while this request was in flight.
     if (error instanceof ApiError && error.status === 401 && token === getToken()) {
       if (token) forgetToken(token);
       if (token) loginEnded.set(error.message);

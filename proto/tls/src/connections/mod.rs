@@ -14,11 +14,11 @@ use rustix::process::{Resource, getrlimit};
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use table::{ConnectionStage, ConnectionTable, Room};
+use table::{ConnectionStage, ConnectionTable, SlotDecision};
 use tokio::net::TcpStream;
 
-/// How often a new client that has found no room asks again.
-const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a new client that has found no free slot asks again.
+const SLOT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 static TABLE: LazyLock<Mutex<ConnectionTable<RawFd>>> = LazyLock::new(|| Mutex::new(ConnectionTable::new()));
 
@@ -78,7 +78,7 @@ impl ListenerQuota {
         close_sockets(|table, now_ms| table.remove_expired(self.id, now_ms));
     }
 
-    /// Waits until there is room for a new connection, and adds it. Also returns whether another one had to make room.
+    /// Waits until there is a free slot for a new connection, and adds it. Also returns whether another one was evicted.
     pub(crate) async fn admit(self, tcp: TcpStream) -> (TrackedSocket, bool) {
         // Ask at once: the kernel forgets the account when the client closes its socket.
         let ends = tcp.peer_addr().ok().zip(tcp.local_addr().ok());
@@ -90,10 +90,12 @@ impl ListenerQuota {
         loop {
             let mut admitted = None;
             let evicted = close_sockets(|table, now_ms| {
-                match table.make_room(self.id, self.connections_max, process_max, now_ms) {
-                    Room::Free => admitted = Some(table.insert(self.id, tcp.as_raw_fd(), heard.clone(), now_ms)),
-                    Room::Evict(socket) => return vec![socket],
-                    Room::Wait => {}
+                match table.request_slot(self.id, self.connections_max, process_max, now_ms) {
+                    SlotDecision::Free => {
+                        admitted = Some(table.insert(self.id, tcp.as_raw_fd(), heard.clone(), now_ms))
+                    }
+                    SlotDecision::Evict(socket) => return vec![socket],
+                    SlotDecision::Wait => {}
                 }
                 Vec::new()
             });
@@ -105,7 +107,7 @@ impl ListenerQuota {
                 );
             }
             if evicted == 0 {
-                tokio::time::sleep(ROOM_RETRY_INTERVAL).await;
+                tokio::time::sleep(SLOT_RETRY_INTERVAL).await;
             } else {
                 has_evicted = true;
                 // Let the evicted connection's task release its descriptor.

@@ -1,7 +1,7 @@
 //! The rules by which servers close slow clients' connections. No I/O and no clock.
 //!
 //! A connection that waits for its client is closed after a timeout. It is closed sooner, after a grace period, if a new
-//! client needs its place. A connection that the server is serving has no timeout, and makes room only if all others are
+//! client needs its place. A connection that the server is serving has no timeout, and is evicted only if all others are
 //! being served too.
 
 use crate::ReceivedBytes;
@@ -83,7 +83,7 @@ impl<S> Connection<S> {
 
 /// The answer to a new client.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Room<S> {
+pub(super) enum SlotDecision<S> {
     Free,
     /// This socket has left the table and must be closed. Then ask again.
     Evict(S),
@@ -115,10 +115,16 @@ impl<S> ConnectionTable<S> {
     }
 
     /// Decides whether `listener` may add a connection. Kept connections count only towards `process_max`.
-    pub fn make_room(&mut self, listener: u64, listener_max: usize, process_max: usize, now_ms: u64) -> Room<S> {
+    pub fn request_slot(
+        &mut self,
+        listener: u64,
+        listener_max: usize,
+        process_max: usize,
+        now_ms: u64,
+    ) -> SlotDecision<S> {
         let is_listener_full = self.count(listener) >= listener_max;
         if !is_listener_full && self.connections.len() < process_max {
-            return Room::Free;
+            return SlotDecision::Free;
         }
 
         let rivals =
@@ -129,7 +135,7 @@ impl<S> ConnectionTable<S> {
             (stage == ConnectionStage::Serving, grace_left_ms, *id)
         });
         let evicted = ranks.min().filter(|(_, grace_left_ms, _)| *grace_left_ms <= 0);
-        evicted.and_then(|(_, _, id)| self.remove(id)).map_or(Room::Wait, Room::Evict)
+        evicted.and_then(|(_, _, id)| self.remove(id)).map_or(SlotDecision::Wait, SlotDecision::Evict)
     }
 
     pub fn insert(&mut self, listener: u64, socket: S, heard: ReceivedBytes, now_ms: u64) -> u64 {
@@ -255,14 +261,14 @@ mod tests {
         open(&mut table, WEB, "older", Waiting, 20_100);
         open(&mut table, WEB, "newer", Waiting, 20_200);
 
-        assert_eq!(table.make_room(WEB, 5, 99, 20_300), Room::Free);
-        assert_eq!(table.make_room(WEB, 4, 99, 21_099), Room::Wait);
-        assert_eq!(table.make_room(WEB, 4, 99, 21_100), Room::Evict("older"));
-        assert_eq!(table.make_room(WEB, 4, 99, 21_100), Room::Free);
-        assert_eq!(table.make_room(WEB, 1, 99, 22_999), Room::Evict("newer"));
-        assert_eq!(table.make_room(WEB, 1, 99, 22_999), Room::Wait);
-        assert_eq!(table.make_room(WEB, 1, 99, 23_000), Room::Evict("body"));
-        assert_eq!(table.make_room(WEB, 1, 99, 23_000), Room::Evict("served"));
+        assert_eq!(table.request_slot(WEB, 5, 99, 20_300), SlotDecision::Free);
+        assert_eq!(table.request_slot(WEB, 4, 99, 21_099), SlotDecision::Wait);
+        assert_eq!(table.request_slot(WEB, 4, 99, 21_100), SlotDecision::Evict("older"));
+        assert_eq!(table.request_slot(WEB, 4, 99, 21_100), SlotDecision::Free);
+        assert_eq!(table.request_slot(WEB, 1, 99, 22_999), SlotDecision::Evict("newer"));
+        assert_eq!(table.request_slot(WEB, 1, 99, 22_999), SlotDecision::Wait);
+        assert_eq!(table.request_slot(WEB, 1, 99, 23_000), SlotDecision::Evict("body"));
+        assert_eq!(table.request_slot(WEB, 1, 99, 23_000), SlotDecision::Evict("served"));
     }
 
     #[test]
@@ -275,11 +281,11 @@ mod tests {
         table.keep(site);
         reports.add(PROGRESS_BYTES_MIN);
 
-        assert_eq!(table.make_room(RPC, 1, 99, 60_000), Room::Free);
-        assert_eq!(table.make_room(RPC, 1, 3, 60_000), Room::Evict("scanner"));
-        assert_eq!(table.make_room(RPC, 1, 2, 60_000), Room::Evict("site"));
+        assert_eq!(table.request_slot(RPC, 1, 99, 60_000), SlotDecision::Free);
+        assert_eq!(table.request_slot(RPC, 1, 3, 60_000), SlotDecision::Evict("scanner"));
+        assert_eq!(table.request_slot(RPC, 1, 2, 60_000), SlotDecision::Evict("site"));
         assert!(!table.move_request(site, Waiting, Serving, 60_000), "it is closed");
-        assert_eq!(table.make_room(RPC, 1, 1, 60_000), Room::Wait);
+        assert_eq!(table.request_slot(RPC, 1, 1, 60_000), SlotDecision::Wait);
     }
 
     #[test]

@@ -33,7 +33,7 @@ impl BridgeToken {
     /// Admits a sender's call. A refused sender keeps its rows, and reports the reason.
     pub fn admit<T>(&self, request: &Request<T>) -> std::result::Result<(), Status> {
         let peer = request.extensions().get::<PeerInfo>();
-        // Comparing hashes takes a time that tells nothing about the token.
+        // Comparing hashes takes a time that reveals nothing about the token.
         let given = request.metadata().get(TOKEN_KEY).map(|value| fingerprint(value.as_bytes()));
         let reason = match &self.0 {
             Some(token) if given != Some(fingerprint(token.as_bytes())) => {
