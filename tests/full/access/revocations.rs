@@ -2,6 +2,8 @@
 
 use super::server::LocalServer;
 use ef_tests::account::act_as_nobody;
+use ef_tests::ctl::EfctlClient;
+use ef_tests::group::{TestGroup, TestGroupOptions};
 use ef_tests::process::{TestHost, TestProcess, binary};
 use ef_tests::servers::ports;
 use ef_tests::wait::{self, PATIENCE};
@@ -99,4 +101,27 @@ fn acknowledged_revocation_is_in_the_copy_of_the_metadata() {
     let headers = [("authorization", bearer.as_str())];
     let refused = act_as_nobody(|| ask(&server.ready["http"], "GET", "/metrics", &headers, ""));
     assert_eq!(refused.expect("it answers").status, 401);
+}
+
+#[test]
+fn copied_coordinators_take_their_confirmation_from_the_leader() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(2, true));
+    group.await_voters(2);
+    let token = group.ctl.efctl(&["token", "create", "--role", "viewer", "--name", "anna"]).success().stdout;
+    (0..2).for_each(|member| group.kill(member));
+    for member in 0..2 {
+        run_shell(work.path(), &format!("mv '{0}' old; cp -a old '{0}'; rm -r old", group.data_dir(member).display()));
+        group.restart(member);
+    }
+
+    let ask_with_token = |member: usize| get_jobs(work.path(), &group.members[member].grpc.to_string(), token.trim());
+    let is_suspended = |member: usize| ask_with_token(member).stderr.contains("suspended");
+    let is_marked = |member: usize| group.data_dir(member).join("restored").exists();
+    assert!(wait::until(PATIENCE, || (0..2).all(is_suspended)));
+    assert!((0..2).all(is_marked));
+
+    EfctlClient::owner(work.path(), &group.data_dir(1)).efctl(&["token", "confirm"]).success();
+    assert!(wait::until(PATIENCE, || !(0..2).any(is_marked)));
+    ask_with_token(0).success();
 }

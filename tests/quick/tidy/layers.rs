@@ -90,6 +90,8 @@ const PROTO: &[(&str, &[&str])] = &[
 const STORE: &[(&str, &[&str])] = &[
     ("describe", &[]),
     ("descriptors", &[]),
+    ("directories", &["sync"]),
+    ("file_identity", &[]),
     ("location", &[]),
     ("lock", &[]),
     ("options", &[]),
@@ -149,6 +151,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
         ],
     ),
     ("system_clock", &["leader"]),
+    ("restore_hold", &[]),
     ("security", &["leader", "meta"]),
     ("workers", &["access", "leader"]),
     ("launcher_state", &["upgrade_waves"]),
@@ -156,6 +159,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     (
         "api",
         &[
+            "restore_hold",
             "system_clock",
             "access",
             "apply",
@@ -182,6 +186,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     (
         "group",
         &[
+            "restore_hold",
             "access",
             "audit",
             "group_summary",
@@ -199,6 +204,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     (
         "process",
         &[
+            "restore_hold",
             "system_clock",
             "audit",
             "device",
