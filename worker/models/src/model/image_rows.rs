@@ -3,7 +3,7 @@
 use super::binding::{self, ModelOutputBinding, OutputColumnBuilder};
 use super::graph::ModelGraph;
 use super::image::{ImageModel, TileOutputs, separate_failures};
-use super::runner::ModelPredictions;
+use super::predictions::ModelPredictions;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, new_null_array};

@@ -47,6 +47,7 @@ mod interpreter;
 mod onnx;
 mod operators;
 mod outline;
+mod predictions;
 mod runner;
 mod runtime;
 mod scores;
@@ -77,7 +78,8 @@ pub use engine::needs_tract;
 pub use image::ImageModel;
 pub use import::ImportedModel;
 pub use inputs::{complete, numbers};
-pub use runner::{ModelPredictions, ModelRunner, PendingPredictions, inspect};
+pub use predictions::ModelPredictions;
+pub use runner::{ModelRunner, PendingPredictions, inspect};
 pub use tensor::{Tensor, TensorValues};
 pub use write::{OnnxGraphWriter, TreeNode, with_encoded_inputs};
 

@@ -12,6 +12,7 @@ use super::graph::ModelGraph;
 use super::graph_input::{ModelGraphInput, shown};
 use super::import::ImportedModel;
 use super::inputs::{ModelInputLayout, declared_shape};
+use super::predictions::ModelPredictions;
 use super::tensor::Tensor;
 use super::{steps, time_major};
 use crate::error::{Error, ErrorContext, Result};
@@ -167,18 +168,6 @@ pub struct ModelRunner {
     /// Set for a model whose input is an image, which has no `layout`, `bounds` or `plans`.
     #[cfg(feature = "vision")]
     images: Option<std::sync::Arc<ImageScorer>>,
-}
-
-/// The result of scoring a batch in which the model may fail on some rows.
-pub struct ModelPredictions {
-    /// The declared outputs. They are NULL in the rows that were skipped or failed.
-    pub columns: Vec<ArrayRef>,
-    /// The number of rows that were skipped because of a NULL input.
-    pub skipped: usize,
-    /// The number of rows on which the model failed.
-    pub failed: usize,
-    /// The error of the first failed row.
-    pub error: Option<Error>,
 }
 
 impl ModelRunner {
