@@ -287,7 +287,7 @@ fn composite_keys_stay_distinct_in_hashes_streams_and_lookups() {
     for prefix in ["h:", "s:"] {
         let mut found = keys(&redis, prefix);
         found.sort();
-        assert_eq!(found, [r"x:1\:y", r"x\:1:y"], "{prefix}");
+        assert_eq!(found, ["x:1:y", r"x\:1:y"], "{prefix}");
     }
 
     std::fs::write(work.path().join("keys.csv"), "x:1,y\nx,1:y\n").expect("writable");

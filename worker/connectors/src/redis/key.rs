@@ -12,15 +12,13 @@ pub struct RedisKeyLayout {
 }
 
 impl RedisKeyLayout {
-    pub fn new<'a>(
-        prefix: &str,
-        separator: &str,
-        types: impl ExactSizeIterator<Item = &'a DataType>,
-    ) -> RedisKeyLayout {
-        let is_joined = types.len() > 1 && !separator.is_empty();
-        // Every time has exactly two colons, so they cannot be mistaken for separators.
-        let is_time = |ty: &DataType| matches!(ty, DataType::Time | DataType::Timestamp(_) | DataType::TimestampLtz(_));
-        let escapes = types.map(|ty| is_joined && !(separator == ":" && is_time(ty))).collect();
+    pub fn new<'a>(prefix: &str, separator: &str, types: impl Iterator<Item = &'a DataType>) -> RedisKeyLayout {
+        // Only strings have a varying number of colons. One column with any number of separators is still unambiguous.
+        let mut escapes: Vec<bool> =
+            types.map(|ty| !separator.is_empty() && (separator != ":" || *ty == DataType::String)).collect();
+        if let Some(last) = escapes.iter().rposition(|escapes| *escapes) {
+            escapes[last] = false;
+        }
         RedisKeyLayout { prefix: prefix.into(), separator: separator.into(), escapes }
     }
 
@@ -39,9 +37,8 @@ impl RedisKeyLayout {
             let is_special = |byte: &u8| *byte == b'\\' || self.separator.as_bytes().contains(byte);
             if *escapes && key[start..].iter().any(is_special) {
                 let value = key.split_off(start);
-                let is_last = index + 1 == self.escapes.len();
                 key.extend_from_slice(
-                    escape_key_part(&String::from_utf8_lossy(&value), &self.separator, is_last).as_bytes(),
+                    escape_key_part(&String::from_utf8_lossy(&value), &self.separator, false).as_bytes(),
                 );
             }
         }
@@ -73,12 +70,12 @@ mod tests {
     }
 
     #[test]
-    fn single_column_and_times_are_not_escaped() {
+    fn values_that_cannot_be_mistaken_are_not_escaped() {
         let single = RedisKeyLayout::new("p:", ":", [DataType::String].iter());
         assert_eq!(single.format(&["a:\\b".into()]), "p:a:\\b");
 
         let timed =
             RedisKeyLayout::new("p:", ":", [DataType::String, DataType::Timestamp(TimestampUnit::Milli)].iter());
-        assert_eq!(timed.format(&["a:b".into(), "2026-03-14 07:00:00.000".into()]), "p:a\\:b:2026-03-14 07:00:00.000");
+        assert_eq!(timed.format(&["a:b".into(), "2026-03-14 07:00:00.000".into()]), "p:a:b:2026-03-14 07:00:00.000");
     }
 }

@@ -51,7 +51,7 @@ impl PostgresSource {
     ) -> Result<PostgresSource> {
         let place = opening.place;
         let bounded = settings.scan.interval_ms.is_none();
-        let mut position = ScanPosition { version: VERSION, ..ScanPosition::default() };
+        let mut position = ScanPosition { version: VERSION, requires_delay: true, ..ScanPosition::default() };
         if let Some(blob) = restored.iter().find(|blob| !blob.is_empty()) {
             let what = || format!("the position of source `{}` cannot be decoded", source.table);
             position = serde_json::from_slice(blob).corrupt(what)?;

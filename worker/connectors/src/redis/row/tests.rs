@@ -158,8 +158,8 @@ fn primary_key_names_streams_and_channels() {
     let rows = batch(&[(1, Some(1.5), Some("x/y"), 0)]);
 
     for (mode, expected) in [
-        (RedisMode::Stream, "XADD p:1/a/x\\/y * plant a id 1 v 1.5 note x/y"),
-        (RedisMode::Pubsub, "PUBLISH p:1/a/x\\/y 1.5"),
+        (RedisMode::Stream, "XADD p:1/a/x/y * plant a id 1 v 1.5 note x/y"),
+        (RedisMode::Pubsub, "PUBLISH p:1/a/x/y 1.5"),
     ] {
         let options = RedisSinkOptions { primary_key: vec![1, 0, 3], key_from_primary_key: true, ..options(mode) };
         assert_eq!(sent(&options, None, &[], &rows).expect("writes"), [expected]);

@@ -61,17 +61,19 @@ impl FollowingScan {
         }
 
         let origin = ValueOrigin::describe(&reader).await?;
+        let mut notices = Vec::from_iter(warn_of_missed_rows(&reader, declared)?);
         if let (Some(why), None) = (&origin.disorder, settings.delay_ms) {
-            return Err(Error::invalid(format!(
-                "option 'scan.delay' is missing: the rows of {} may be committed out of the order of `{}`, because {why}, and \
-                 would then be missed; expected the longest time from assigning a value to committing its row ('0 s' if \
-                 rows are always inserted in order), or a 'scan.column' that a sequence fills",
-                reader.table.name, reader.order[0].name
-            ))
-            .into());
+            let what = format!(
+                "option 'scan.delay' is missing: rows that are committed out of the order of `{}` would be missed, because \
+                 {why}; expected the longest time from assigning a value to its commit, or '0 s' if rows are inserted in order",
+                reader.order[0].name
+            );
+            if position.requires_delay {
+                return Err(Error::invalid(what).into());
+            }
+            notices.push(what);
         }
 
-        let notices = warn_of_missed_rows(&reader, declared)?.into_iter().collect();
         Ok(FollowingScan { reader, origin, settings: settings.clone(), notices, has_polled: false, open_value: None })
     }
 

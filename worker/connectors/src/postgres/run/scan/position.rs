@@ -26,6 +26,10 @@ pub struct ScanPosition {
     pub anchor: Option<ScanAnchor>,
     #[serde(default, skip_serializing_if = "DeliveredRows::is_empty")]
     pub delivered: DeliveredRows,
+    /// The scan began under the rule that a column without a guaranteed order needs `'scan.delay'`. One that began before that
+    /// continues, with the former default of no delay.
+    #[serde(default)]
+    pub requires_delay: bool,
 }
 
 /// The rows that were read by a cursor. A new cursor skips as many, and checks that they are the same.
