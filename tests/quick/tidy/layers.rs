@@ -102,10 +102,11 @@ const STORE: &[(&str, &[&str])] = &[
     ("space", &[]),
     ("last_error", &[]),
     ("unfinished", &[]),
-    ("transfer", &["flight", "publish", "source"]),
+    ("retry", &[]),
+    ("transfer", &["flight", "publish", "retry", "source"]),
     ("copy", &["source", "transfer"]),
     ("tls", &[]),
-    ("remote", &["describe", "location", "options", "last_error", "tls"]),
+    ("remote", &["describe", "location", "options", "last_error", "retry", "tls"]),
 ];
 
 const COORDINATOR: &[(&str, &[&str])] = &[
