@@ -5,7 +5,8 @@ use ef_tests::EfctlRun;
 use ef_tests::servers::certificates::TestCertificates;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersion};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -13,11 +14,23 @@ use std::sync::{Arc, Mutex};
 
 /// Starts a server that accepts every request, and returns its URL and the headers that it has received.
 pub fn start_https_server(address: Ipv4Addr, certificate: &Path, key: &Path) -> (String, Arc<Mutex<String>>) {
+    start_server_with_version(address, certificate, key, &rustls::version::TLS13)
+}
+
+/// The key need not be the certificate's.
+fn start_server_with_version(
+    address: Ipv4Addr,
+    certificate: &Path,
+    key: &Path,
+    version: &'static SupportedProtocolVersion,
+) -> (String, Arc<Mutex<String>>) {
+    let provider = Arc::new(ef_store::tls::create_crypto_provider());
     let chain = vec![CertificateDer::from_pem_file(certificate).expect("a certificate")];
-    let config = ServerConfig::builder_with_provider(Arc::new(ef_store::tls::create_crypto_provider()));
-    let config = config.with_safe_default_protocol_versions().expect("ring has them").with_no_client_auth();
-    let config = config.with_single_cert(chain, PrivateKeyDer::from_pem_file(key).expect("a key"));
-    let config = Arc::new(config.expect("the key is the certificate's"));
+    let key = provider.key_provider.load_private_key(PrivateKeyDer::from_pem_file(key).expect("a key"));
+    let resolver = SingleCertAndKey::from(CertifiedKey::new(chain, key.expect("ring supports it")));
+
+    let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[version]);
+    let config = Arc::new(config.expect("ring has it").with_no_client_auth().with_cert_resolver(Arc::new(resolver)));
     let listener = TcpListener::bind((address, 0)).expect("a free port");
     let url = format!("https://{}", listener.local_addr().expect("it is bound"));
     let headers = Arc::<Mutex<String>>::default();
@@ -76,5 +89,35 @@ fn servers_are_verified_by_the_given_certificates() {
         let done = EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_CA", pem).done();
         let is_expected = refusal.map_or(done.code == Some(0), |why| done.code != Some(0) && done.stderr.contains(why));
         assert!(is_expected, "{options} with {}: {}", trusted.display(), done.stderr);
+    }
+}
+
+#[test]
+fn server_must_have_the_key_of_its_certificate_with_either_version_of_tls() {
+    let made = TestCertificates::make().expect("openssl makes them");
+    let [own, other] =
+        ["own", "other"].map(|name| made.issue_version_1(name, "127.0.0.1", 2).expect("openssl makes it"));
+    let pem = std::fs::read_to_string(made.authority()).expect("readable");
+    let work = tempfile::tempdir().expect("a temporary directory");
+
+    for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
+        for (certificate, key, is_accepted) in [
+            (&made.server(), &made.server_key(), true),
+            (&made.server(), &made.client_key(), false),
+            (&own.0, &own.1, true),
+            (&own.0, &other.1, false),
+        ] {
+            let (url, _) = start_server_with_version(Ipv4Addr::LOCALHOST, certificate, key, version);
+            let sql = format!(
+                "SET 'restart-strategy.type' = 'none';
+                 CREATE TABLE t (n INT) WITH ('connector' = 'http', 'format' = 'json', 'sink.max-retries' = '0',
+                   'url' = '{url}', 'tls.ca.pem' = '{pem}');
+                 INSERT INTO t VALUES (1);"
+            );
+
+            let done = EfctlRun::sql(work.path(), &sql).done();
+            let outcome = (done.code == Some(0), done.stderr.contains("its signature is wrong"));
+            assert_eq!(outcome, (is_accepted, !is_accepted), "{version:?}, {}: {}", key.display(), done.stderr);
+        }
     }
 }
