@@ -32,7 +32,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/guides/functions.md", "", "Rust for WebAssembly; tests/full/process/templates.rs runs these steps"),
     ("docs/operate/high-availability.md", "", "three machines; tests/full/cluster/coordinators runs these steps"),
     ("docs/guides/image-models.md", "efctl model register", "a detector; tests/full/cameras runs these commands"),
-    ("docs/guides/image-models.md", "pip install", "a GPU; tests/references/gpu.py runs with these variables"),
+    ("docs/guides/image-models.md", "pip install", "a GPU; tests/references/devices.py runs with these variables"),
     ("docs/guides/image-models.md", "sh deploy", "Mosquitto and InfluxDB; the example has a test of its own"),
     ("docs/guides/image-models.md", "CREATE MODEL surface", "a backbone; tests/full/cameras runs this job"),
     ("docs/reference/influxdb.md", "", "QuestDB; the example has a test of its own"),
