@@ -37,7 +37,9 @@ fn messages_and_changes_during_upgrade_and_downgrade_arrive_once() {
     plc.write_values("Line/Speed", [0]);
     service.ctl.submit("readings", &format_job(&broker, &plc, &database), &[]);
     plc.await_subscription("Line/Speed");
-    assert!(wait::until(PATIENCE, || broker.said().matches(" readings (QoS 1)").count() >= 2), "{}", broker.said());
+    // The plain table subscribes once, and the pooled one three times: to check its login, for the pool, and for itself.
+    let have_subscribed = || broker.said().matches("\treadings (QoS ").count() >= 4;
+    assert!(wait::until(PATIENCE, have_subscribed), "{}", broker.said());
     send(1..21);
     await_numbers(20);
 
