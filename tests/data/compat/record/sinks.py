@@ -61,7 +61,7 @@ def start_postgres(it):
         call(*PSQL, "-c", f"CREATE TABLE {name} ({columns})")
     rows = " UNION ALL ".join(f"SELECT '{name} ' || t::text AS line FROM {name} AS t" for name in names)
     call(*PSQL, "-c", f"CREATE VIEW written AS {rows}")
-    call(*PSQL, "-c", "CREATE TABLE readings (id serial PRIMARY KEY, ts timestamp(3) DEFAULT now() UNIQUE, n integer)")
+    call(*PSQL, "-c", "CREATE TABLE readings (id serial PRIMARY KEY, ts timestamptz(3) DEFAULT now() UNIQUE, n integer)")
 
 
 def write_database_input(first, last):
