@@ -176,7 +176,7 @@ impl Sink for RedisSinkWriter {
     }
 
     fn on_clock(&mut self, now_ms: i64) -> Result<()> {
-        // Only an empty queue has room for a batch of any size.
+        // Only an empty queue admits a batch of any size.
         if !self.due.is_empty() && self.sink.outbox.has_capacity(HELD_BYTES_MAX)? {
             self.send_next_due()?;
         }
