@@ -142,7 +142,7 @@ int main(int count, char **arguments) {
 
 	check(UA_Server_addRepeatedCallback(server, serve_control, &listener, 10, nullptr), "add a callback");
 	check(UA_Server_run_startup(server), "start");
-	setlinebuf(stdout);
 	puts("ready");
+	fflush(stdout);
 	for (;;) UA_Server_run_iterate(server, true);
 }
