@@ -14,7 +14,7 @@ pub struct JobLoss {
     pub is_recent: bool,
     /// The first row that was lost in this way, if it is known.
     pub first: Option<String>,
-    /// The first since the job's tasks were deployed, which tells more if the input or the SQL has changed.
+    /// The first since the job's tasks were deployed, which is more useful if the input or the SQL has changed.
     pub first_since_restart: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Diagnoses the savepoint of a stopped job. It is copied after the job has ended, so the job's state says nothing of it.
+//! Diagnoses the savepoint of a stopped job. It is copied after the job has ended, so the job's state does not show it.
 
 use super::finding::{FindingSeverity, FindingSubject};
 use crate::meta::{SavepointRecord, SavepointState};

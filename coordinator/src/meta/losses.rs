@@ -1,4 +1,4 @@
-//! The counts of a job's lost rows as the decision log stores them. `crate::losses::ledger` computes them.
+//! The counts of a job's lost rows as the decision log stores them. The ledger of losses computes them.
 
 use ef_proto::checkpoint::LossCounts;
 use ef_proto::counters::CounterValues;
@@ -23,7 +23,7 @@ pub struct CheckpointLosses {
     pub deployments: Vec<DeploymentLosses>,
 }
 
-/// What heartbeats and sites have told the leader about a job's losses, which may be more than its last checkpoint has.
+/// What heartbeats and sites have reported about a job's losses, which may be more than its last checkpoint has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReportedLosses {

@@ -15,7 +15,7 @@ pub struct LossCounts {
 }
 
 impl LossCounts {
-    /// The losses of one subtask. `first_bad` is as in [`SubtaskLoad`](crate::rpc::SubtaskLoad).
+    /// The losses of one subtask. `first_bad` is as in a heartbeat.
     pub fn of_subtask(counts: &CounterValues, first_bad: Option<&str>) -> LossCounts {
         let mut losses = LossCounts { counts: counts.only(Counter::is_told), ..LossCounts::default() };
         let has_bad_rows = counts[Counter::BadRows] > 0;

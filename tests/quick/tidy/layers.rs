@@ -41,7 +41,10 @@ const PROTO: &[(&str, &[&str])] = &[
     ("features", &["error"]),
     ("zone", &["features"]),
     ("counters", &["compact"]),
-    ("checkpoint", &["model", "ids", "schema", "keys", "expr", "connector", "plan", "error", "wire", "features"]),
+    (
+        "checkpoint",
+        &["counters", "model", "ids", "schema", "keys", "expr", "connector", "plan", "error", "wire", "features"],
+    ),
     (
         "rpc",
         &[

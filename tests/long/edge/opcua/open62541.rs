@@ -58,7 +58,7 @@ fn stop_loses_no_change_with_and_without_security() {
 fn refused_and_new_nodes_are_added_without_a_gap_for_the_others() {
     let server = Open62541Server::start(&[("ITEMS_MAX", 10), ("ITEMS_PER_SUBSCRIPTION_MAX", 15), ("QUEUE_MAX", 100)]);
     let mut job = start_job(&server, 20);
-    job.await_log("The server has had room for 10 monitored items");
+    job.await_log("The server has had capacity for 10 monitored items");
     job.await_log("has reduced 'queue.size', to 100");
 
     server.write_values(1..3);

@@ -14,7 +14,7 @@ use super::services::{self, ServerFacts};
 use super::session::{OpenedSession, SessionRequest, can_reactivate, close_session, open_session};
 use super::stored::{SESSION_FILE, SUBSCRIPTION_FILE, SessionTicket, StoredSubscription, load_file, store_file};
 use super::subscription::{Action, Event, PUBLISH_REQUESTS, StepOutput, SubscriptionMachine};
-use super::warnings::{describe_clock_skew, lacks_room, list_missing_nodes, list_warnings};
+use super::warnings::{describe_clock_skew, lacks_capacity, list_missing_nodes, list_warnings};
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::intake::IntakeLog;
@@ -35,7 +35,7 @@ const LOG_RETRY: Duration = Duration::from_millis(200);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a session that no later connection reactivates occupies the server. Its subscription lives longer.
 const SESSION_TIMEOUT_MS: u64 = 60_000;
-/// A starting server may accept sessions before it has all nodes, and a full one may get room. Missing and refused nodes
+/// A starting server may accept sessions before it has all nodes, and a full one may free capacity. Missing and refused nodes
 /// are tried again at growing intervals.
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(600);
@@ -311,7 +311,7 @@ impl SubscriptionDriver {
 
         if subscription.nodes.iter().all(|node| node.refusal.is_some()) {
             // Options that have matched before have no typo, so the server is probably still starting.
-            let may_pass = previous.is_some() || lacks_room(&subscription);
+            let may_pass = previous.is_some() || lacks_capacity(&subscription);
             let code = if may_pass { ErrorCode::Unavailable } else { ErrorCode::Invalid };
             let missing = list_missing_nodes(&subscription).unwrap_or_default();
             return Err(Error::new(

@@ -28,8 +28,8 @@ const INTERVAL_MS_MAX: f64 = 3_600_000.0;
 /// Every record of the log has a sequence number for each part.
 const PARTS_MAX: usize = 256;
 
-/// Whether a node was refused for lack of room, and not because of what it is.
-pub fn is_lack_of_room(status: StatusCode) -> bool {
+/// Whether a node was refused for lack of capacity, and not because of what it is.
+pub fn is_lack_of_capacity(status: StatusCode) -> bool {
     matches!(
         status,
         StatusCode::BadTooManyMonitoredItems
@@ -83,7 +83,7 @@ impl<'a> ItemCreator<'a> {
         while !waiting.is_empty() && self.subscription.count_parts() < PARTS_MAX {
             let id = match self.create_part().await? {
                 Ok((id, _)) => id,
-                Err(status) if is_lack_of_room(status) => break,
+                Err(status) if is_lack_of_capacity(status) => break,
                 Err(status) => return Err(report_refusal("CreateSubscription", status)),
             };
             if self.fill_part(id, &mut waiting).await? == 0 {
@@ -132,15 +132,15 @@ impl<'a> ItemCreator<'a> {
 
             // Only numbers can have a deadband.
             if self.options.deadband > 0.0 {
-                let refused = self.select_refused(&batch, |status| !is_lack_of_room(status));
+                let refused = self.select_refused(&batch, |status| !is_lack_of_capacity(status));
                 self.create_items(id, &refused, 0.0).await?;
             }
 
             created += batch.len() - self.select_refused(&batch, |_| true).len();
-            let without_room = self.select_refused(&batch, is_lack_of_room);
-            if let Some(first) = without_room.first() {
+            let without_capacity = self.select_refused(&batch, is_lack_of_capacity);
+            if let Some(first) = without_capacity.first() {
                 let refusal = self.subscription.nodes[*first].refusal;
-                without_room.into_iter().rev().for_each(|position| waiting.push_front(position));
+                without_capacity.into_iter().rev().for_each(|position| waiting.push_front(position));
                 waiting.iter().for_each(|position| self.subscription.nodes[*position].refusal = refusal);
                 break;
             }
@@ -161,12 +161,12 @@ impl<'a> ItemCreator<'a> {
                 None => positions = rest,
                 Some(status) if batch.len() > 1 => {
                     batch_size = batch.len() / 2;
-                    if !is_lack_of_room(status) {
+                    if !is_lack_of_capacity(status) {
                         self.batch_size = batch_size;
                     }
                 }
                 Some(status) => {
-                    let refused = if is_lack_of_room(status) { positions } else { batch };
+                    let refused = if is_lack_of_capacity(status) { positions } else { batch };
                     refused
                         .iter()
                         .for_each(|position| self.subscription.nodes[*position].refusal = Some(status.bits()));
@@ -200,7 +200,7 @@ impl<'a> ItemCreator<'a> {
 
         let response = self.channel.exchange(request.into()).await?;
         let may_have_created_items = response.status == StatusCode::BadResponseTooLarge;
-        if (is_too_large(response.status) || is_lack_of_room(response.status)) && !may_have_created_items {
+        if (is_too_large(response.status) || is_lack_of_capacity(response.status)) && !may_have_created_items {
             return Ok(Some(response.status));
         }
         // The next session begins with smaller requests.

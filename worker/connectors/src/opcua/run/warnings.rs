@@ -1,7 +1,7 @@
 //! The wording of what the source reports in `efctl why` and in the job's events.
 
 use super::binary::name_status;
-use super::monitoring::is_lack_of_room;
+use super::monitoring::is_lack_of_capacity;
 use super::record::GapCause;
 use super::stored::StoredSubscription;
 use crate::opcua::options::SubscriptionOptions;
@@ -52,18 +52,18 @@ pub fn list_missing_nodes(subscription: &StoredSubscription) -> Option<String> {
 }
 
 /// Whether the server has refused a node because it is full.
-pub fn lacks_room(subscription: &StoredSubscription) -> bool {
-    subscription.nodes.iter().any(|node| node.refusal.is_some_and(|status| is_lack_of_room(status.into())))
+pub fn lacks_capacity(subscription: &StoredSubscription) -> bool {
+    subscription.nodes.iter().any(|node| node.refusal.is_some_and(|status| is_lack_of_capacity(status.into())))
 }
 
 /// What the server does not grant to this subscription.
 pub fn list_warnings(subscription: &StoredSubscription, options: &SubscriptionOptions) -> Vec<InputWarning> {
     let mut warnings = Vec::new();
     if let Some(list) = list_missing_nodes(subscription) {
-        let remedy = if lacks_room(subscription) {
+        let remedy = if lacks_capacity(subscription) {
             let granted = subscription.nodes.iter().filter(|node| node.refusal.is_none()).count();
             &format!(
-                "The server has had room for {granted} monitored items, and the others are tried again. Raise its limit, \
+                "The server has had capacity for {granted} monitored items, and the others are tried again. Raise its limit, \
                  end other subscriptions, or select fewer nodes."
             )
         } else {
