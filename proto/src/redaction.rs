@@ -1,4 +1,4 @@
-//! Replaces the values of secrets and variables in text that other people or machines get to see.
+//! Replaces the values of secrets and variables in text that other users or machines get to see.
 //!
 //! Errors are redacted with the values of their job. A log line may come from any thread, so logs are redacted with all
 //! values that this process has seen.

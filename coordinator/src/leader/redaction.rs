@@ -1,6 +1,6 @@
 //! Which values of a job are hidden from whom.
 //!
-//! A viewer sees no variable's value, and nobody sees a credential: a variable that looks like one, or the value of an
+//! A viewer sees no variable's value, and no role sees a credential: a variable that looks like one, or the value of an
 //! option or URL parameter that is named like one. Text shows `${name}` for a variable, and `***` for a literal.
 //!
 //! Views hide these values whenever they return text. Workers also hide the credentials, so that these are not stored in
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn viewer_sees_no_variable_and_nobody_sees_a_credential() {
+    fn viewer_sees_no_variable_and_no_role_sees_a_credential() {
         let text = "plant.example/1000: é'first, %C3%A9%27first, literal, second";
         let shown = |audience: Audience| audience.list_hidden_values(SQL, &variables()).hide(text);
 

@@ -1,4 +1,4 @@
-//! Marked values in restricted columns, secrets and variables reach nobody who must not have them, whatever fails.
+//! Marked values in restricted columns, secrets and variables reach no user or machine that must not have them, whatever fails.
 //!
 //! Each test provokes errors, waits until they have arrived, and then searches all files and all that users can read. It also
 //! checks that the marks are where they belong, so that a search which finds nothing means something.

@@ -11,6 +11,7 @@ mod statements;
 
 use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
+use crate::contract::planned::PlannedJob;
 use crate::contract::whole_sql::identify_whole_sql;
 use crate::run::{list_tables_in_edition, normalize_sql, plan_part};
 use crate::text::error::PlannerError;
@@ -18,12 +19,7 @@ use ef_proto::plan::{OperatorKind, Plan};
 use script::{Edit, Script};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// SQL with the variables that it uses.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReducedSql {
-    pub sql: String,
-    pub vars: BTreeMap<String, String>,
-}
+pub use script::ReducedSql;
 
 /// Returns the least SQL from which each of `parts` is planned as from the whole. They must have the same edition.
 pub fn reduce_sql_to_parts(
@@ -108,7 +104,7 @@ impl<'a> EditSearch<'a> {
             return false;
         }
 
-        // A site above the job's lowest tier also plans it undivided, to find the locations below.
+        // A site that may have children also plans the job undivided, to find their locations.
         let is_above_lowest_tier =
             |part: &&PlanOptions| part.cut.as_ref().is_some_and(|cut| cut.tiers.first() < Some(&cut.here));
         let higher_part = self.parts.iter().find(is_above_lowest_tier);
@@ -117,7 +113,12 @@ impl<'a> EditSearch<'a> {
 
     /// Plans a part, without what differs although the part behaves the same.
     fn plan(&self, reduced: &ReducedSql, part: &PlanOptions) -> Result<Plan, PlannerError> {
-        let mut plan = plan_part(&reduced.sql, &reduced.vars, part.clone(), self.inspector)?.plan;
+        let PlannedJob { mut plan, mut meanings, .. } =
+            plan_part(&reduced.sql, &reduced.vars, part.clone(), self.inspector)?;
+        // A plan describes the state of all parts of the job, but a site restores only its own.
+        meanings.retain(|operator, _| plan.operator(*operator).is_some());
+        plan.state_description = serde_json::to_string(&meanings).expect("plain data");
+
         // A plan has the code of all declared functions, but its operators name the ones that they call.
         plan.modules.clear();
         plan.mark_restricted_columns_covered();

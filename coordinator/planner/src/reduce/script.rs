@@ -3,13 +3,19 @@
 //! Positions count the characters of the SQL with its variables substituted, because a value may hold any piece of SQL. A
 //! value that no edit touches becomes `${name}` again.
 
-use super::ReducedSql;
 use crate::text::error::PlannerError;
 use crate::text::vars::substitute_variables;
 use ef_proto::job_config;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
+
+/// SQL with the variables that it uses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReducedSql {
+    pub sql: String,
+    pub vars: BTreeMap<String, String>,
+}
 
 /// Replacements that are applied together. An empty one removes its range.
 pub type Edit = Vec<(Range<usize>, String)>;

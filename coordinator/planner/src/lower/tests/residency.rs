@@ -81,7 +81,7 @@ fn errors_are_withheld_where_they_may_quote_a_restricted_value() {
     assert_eq!(list_private(filtered, on_workers()), ["Source", "Calc"]);
     assert_eq!(list_private("INSERT INTO above (t) SELECT UPPER(lane) FROM cars", on_workers()), ["Source"]);
     assert_eq!(list_private("INSERT INTO below (t) SELECT short FROM cars", on_workers()), ["Source", "Sink"]);
-    assert!(list_private(filtered, PlanOptions::default()).is_empty(), "one process reports to nobody");
+    assert!(list_private(filtered, PlanOptions::default()).is_empty(), "one process has no higher tier");
 
     let summed = windows("lane, SUM(speed), COUNT(*)", "lane, ", "").replace("above", "below");
     let private = list_private(&summed, on_workers());
