@@ -50,7 +50,7 @@ pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64)
             " were deleted before they were sent, because the buffer was full; '{}' sets its size",
             name_buffer_size_option(&op.kind)
         );
-        let gone = " were deleted or overwritten before they could be read";
+        let gone = " were deleted, overwritten or damaged before they could be read";
         let jumped =
             " values were not carried across a gap of years, so the gap has no results; a clock may have been set";
 

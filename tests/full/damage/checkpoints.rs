@@ -77,7 +77,7 @@ fn damaged_checkpoint_of_rocksdb_gives_right_sums_or_names_the_way_back() {
 
 #[test]
 fn deleted_state_files_that_checkpoints_reuse_are_written_again() {
-    // Small files are packed anew for each checkpoint, so the state must be larger.
+    // Small files are packed again for each checkpoint, so the state must be larger.
     let large_keys = |work: &Path| {
         let scatter = |key: u64| key.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 2;
         publish_lines(&work.join("in"), "0.csv", (1..=15 * KEYS).map(|key| format!("{0},{0}", scatter(key))));

@@ -10,15 +10,15 @@ fn open(directory: &Path) -> ModelRegistry {
     ModelRegistry::open(&directory.to_string_lossy(), &Default::default()).expect("a directory")
 }
 
-/// All that the registry says about its model.
+/// All that the registry returns about its model.
 async fn read_all(directory: &Path) -> Result<String, Error> {
     let registry = open(directory);
-    let mut said = format!("{:?} {:?}", registry.find("m", "champion").await?, registry.history("m", 10).await?);
+    let mut text = format!("{:?} {:?}", registry.find("m", "champion").await?, registry.history("m", 10).await?);
     for number in 1..=3 {
         let version = registry.version("m", number).await?;
-        said += &format!("{version:?} {:?}", registry.file(&version.sha256).await?);
+        text += &format!("{version:?} {:?}", registry.file(&version.sha256).await?);
     }
-    Ok(said)
+    Ok(text)
 }
 
 pub fn check_random_damage(rounds: usize) {
@@ -41,7 +41,7 @@ pub fn check_random_damage(rounds: usize) {
         image.restore();
         damage_random_file(&list_files(directory), "json", random);
         match runtime.block_on(read_all(directory)) {
-            Ok(said) => assert_eq!(said, expected),
+            Ok(text) => assert_eq!(text, expected),
             Err(error) => assert!(error.code == ErrorCode::Corrupt && error.message.contains("is damaged"), "{error}"),
         }
     }

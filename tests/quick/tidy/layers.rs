@@ -92,6 +92,7 @@ const PROTO: &[(&str, &[&str])] = &[
 
 const STORE: &[(&str, &[&str])] = &[
     ("describe", &[]),
+    ("checksum", &[]),
     ("descriptors", &[]),
     ("directories", &["sync"]),
     ("file_identity", &[]),
