@@ -1,5 +1,6 @@
 //! `efctl savepoint JOB`. Savepoints are checkpoints that the user owns and deletes.
 
+use super::consent::ConsentArgs;
 use super::describe;
 use super::exit::Exit;
 use super::format::{DescribeFormat, ListFormat, OutputArgs};
@@ -54,6 +55,8 @@ enum SavepointCommand {
         /// Check whether the savepoint can be deleted without deleting it
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        consent: ConsentArgs,
     },
 }
 
@@ -95,8 +98,8 @@ pub async fn run(args: SavepointArgs, session: &mut CliSession) -> Result<(), Ex
             get::print_resources(&ResourceQuery::Savepoints { job }, output, session).await
         }
         SavepointCommand::Describe { savepoint, output } => describe::savepoint(&savepoint, output, session).await,
-        SavepointCommand::Dispose { savepoint, dry_run } => {
-            delete_savepoint(&savepoint, dry_run, Vec::new(), session).await
+        SavepointCommand::Dispose { savepoint, dry_run, consent } => {
+            delete_savepoint(&savepoint, dry_run, consent.codes, session).await
         }
     }
 }
