@@ -10,7 +10,7 @@
 use crate::meta::{CheckpointLosses, DeploymentLosses, ReportedLosses};
 use ef_proto::checkpoint::LossCounts;
 use ef_proto::connector::{SourceConnector, TableFormat, TelemetryFormat};
-use ef_proto::counters::{Counter, CounterValues};
+use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::Incarnation;
 use ef_proto::plan::OperatorKind;
 
@@ -19,6 +19,9 @@ mod tests;
 
 /// The longest example that is stored. Every checkpoint's record repeats it.
 const EXAMPLE_CHARS_MAX: usize = 400;
+
+/// The shortest time between two entries of the decision log about gaps.
+const PERSIST_INTERVAL_MS: u64 = 10_000;
 
 /// The losses of a job's current deployments, as heartbeats or the acknowledgements of a checkpoint have them.
 #[derive(Default)]
@@ -169,11 +172,20 @@ fn add_counts(sum: &mut DeploymentLosses, more: &DeploymentLosses) {
     sum.unrepeated.add(&more.unrepeated);
 }
 
-/// Whether the counts of a running job must be written to the decision log again. Checkpoints store them too, so that
-/// is needed only when one has doubled, and a job that constantly loses rows does not fill the log.
-pub fn has_doubled(persisted: &ReportedLosses, current: &ReportedLosses) -> bool {
+/// Whether the counts of a running job must be written to the decision log again, `age_ms` after they last were.
+///
+/// Checkpoints store them too, and a job that constantly loses rows must not fill the log. So they are written when one
+/// has doubled, and for a loss that no replay would count again.
+pub fn must_persist_losses(persisted: &ReportedLosses, current: &ReportedLosses, age_ms: u64) -> bool {
     let pairs = [(&persisted.highest, &current.highest), (&persisted.elsewhere, &current.elsewhere)];
-    pairs.into_iter().any(|(old, new)| {
+    let has_doubled = pairs.into_iter().any(|(old, new)| {
         new.counts.iter().any(|(counter, count)| count.leading_zeros() < old.counts[counter].leading_zeros())
-    })
+    });
+
+    let count_gaps = |deployment: &DeploymentLosses| deployment.unrepeated.only(|it| it.kind() == CounterKind::Loss);
+    let has_new_gap = current.deployments.iter().any(|deployment| {
+        let known = persisted.deployments.iter().find(|known| is_same_deployment(known, deployment));
+        count_gaps(deployment) != known.map(count_gaps).unwrap_or_default()
+    });
+    has_doubled || (has_new_gap && age_ms >= PERSIST_INTERVAL_MS)
 }

@@ -67,7 +67,9 @@ impl JobController<'_> {
 
         let nothing = ReportedLosses::default();
         let persisted_losses = persisted.reported.as_deref().unwrap_or(&nothing);
-        let has_grown = **losses != *persisted_losses && (is_settling || ledger::has_doubled(persisted_losses, losses));
+        let age_ms = self.context.now.saturating_sub(notices.totals_proposed_ms());
+        let has_grown = **losses != *persisted_losses
+            && (is_settling || ledger::must_persist_losses(persisted_losses, losses, age_ms));
         let restarts = if supports_failover { restarts.progress() } else { persisted.restarts };
 
         if has_grown || restarts != persisted.restarts {

@@ -31,6 +31,8 @@ pub struct NoticeReporter {
     /// Why the job waits to be deployed or stopped.
     wait_reason: String,
     totals: RunTotals,
+    /// When this leader last proposed `totals`. 0: never.
+    totals_proposed_ms: u64,
 }
 
 /// A site whose rows are missing from event time, and how the job treats it.
@@ -68,9 +70,14 @@ impl NoticeReporter {
         &self.totals
     }
 
+    pub fn totals_proposed_ms(&self) -> u64 {
+        self.totals_proposed_ms
+    }
+
     /// Records the job's restart attempts and lost rows, for the next leader.
     pub fn propose_totals(&mut self, totals: RunTotals, context: &mut JobContext<'_>) {
         self.totals = totals.clone();
+        self.totals_proposed_ms = context.now;
         context.propose(MetaCommand::Totals { job: context.job_id(), totals: Box::new(totals) });
     }
 

@@ -84,6 +84,20 @@ fn gap_after_the_last_checkpoint_survives_the_death_of_all_processes() {
 }
 
 #[test]
+fn small_gap_after_each_of_several_deaths_is_counted() {
+    let mut cluster = ScriptedCluster::running("SET 'execution.checkpointing.interval' = '1 h';", 1, &[("w1", 4)]);
+    for lost_rows in [100, 1, 2, 3] {
+        reads(&mut cluster, |load| load.counts[Counter::LostRows] = lost_rows);
+        cluster.pass(250);
+        cluster.kill("w1");
+        cluster.restart_leader();
+        cluster.dial("w1");
+        cluster.pass(5_000);
+    }
+    assert_eq!((losses(&mut cluster).lost_rows, cluster.job("j").checkpointed_losses()), (106, None));
+}
+
+#[test]
 fn constant_losses_do_not_fill_the_log() {
     let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     for bad_rows in 1..=255 {
