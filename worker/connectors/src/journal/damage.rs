@@ -1,5 +1,6 @@
 //! Records that a log had made durable and cannot read any more: keeps their bytes aside, and describes the loss.
 
+use super::bad_sectors::is_disk_error;
 use super::disk;
 use ef_proto::rpc::InputWarning;
 use std::io::{self, Write};
@@ -19,10 +20,15 @@ pub struct LogDamage {
 }
 
 impl LogDamage {
-    pub(super) fn keep_aside(directory: &Path, from: u64, to: u64, bytes: &[u8]) -> LogDamage {
+    /// Fails if the disk cannot be written either: it may then be gone for a while, and the records intact.
+    pub(super) fn keep_aside(directory: &Path, from: u64, to: u64, bytes: &[u8]) -> io::Result<LogDamage> {
         let path = directory.join(format!("{from:020}{SUFFIX}"));
-        let is_kept = !bytes.is_empty() && write_copy(directory, &path, bytes).is_ok();
-        LogDamage { from, to, copy: is_kept.then_some(path) }
+        let copy = match (!bytes.is_empty()).then(|| write_copy(directory, &path, bytes)) {
+            Some(Ok(())) => Some(path),
+            Some(Err(error)) if is_disk_error(&error) => return Err(error),
+            Some(Err(_)) | None => None,
+        };
+        Ok(LogDamage { from, to, copy })
     }
 
     pub fn count_records(&self) -> u64 {

@@ -1,9 +1,9 @@
 //! The file system operations that the log uses. Tests use an implementation that loses unsynced data and fails on demand.
 
+use super::{bad_sectors, extent};
 use ef_store::{FileLock, sync_directory};
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// The file operations that an append-only log needs, as a trait so that tests can substitute a simulated disk.
@@ -62,7 +62,10 @@ impl JournalStorage for JournalDirectory {
     }
 
     fn read(&self, name: &str, at: u64, bytes: usize) -> io::Result<Vec<u8>> {
-        read(&File::open(self.path.join(name))?, at, bytes)
+        let file = File::open(self.path.join(name))?;
+        // Without its extent, opening the log would take unreadable records for an unfinished write, and delete them.
+        let knows_extent = name != extent::FILE && self.path.join(extent::FILE).exists();
+        if knows_extent { bad_sectors::read(&file, at, bytes) } else { bad_sectors::read_strictly(&file, at, bytes) }
     }
 
     fn begin(&mut self, name: &str) -> io::Result<()> {
@@ -127,20 +130,4 @@ pub fn list(directory: &Path) -> io::Result<Vec<String>> {
         names.extend(entry?.file_name().into_string().ok());
     }
     Ok(names)
-}
-
-/// Reads `bytes` bytes at offset `at`, or fewer at the end of the file.
-pub fn read(file: &File, at: u64, bytes: usize) -> io::Result<Vec<u8>> {
-    let mut out = vec![0; bytes];
-    let mut got = 0;
-    while got < bytes {
-        match file.read_at(&mut out[got..], at + got as u64) {
-            Ok(0) => break,
-            Ok(more) => got += more,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    out.truncate(got);
-    Ok(out)
 }

@@ -8,6 +8,7 @@
 //! Damage never keeps a log from opening, and costs only the chunks that it has hit. The reader skips them, and returns
 //! a [`LogDamage`] for the connector to count.
 
+mod bad_sectors;
 mod chunk;
 pub mod covered;
 mod damage;
@@ -36,11 +37,11 @@ pub mod rules {
     pub use super::segment_index::{Action, Event, JournalSegment, SegmentIndex};
 }
 
+pub(crate) use bad_sectors::read_strictly as read_at;
 pub use chunk::{CHUNK_HEAD, ChunkHeader, is_whole, parse_chunk, seal, seal_filled};
 pub use damage::{LogDamage, read_or_keep_aside};
 #[cfg(feature = "mqtt")]
 pub(crate) use disk::list as list_directory;
-pub(crate) use disk::read as read_at;
 pub use disk::{JournalDirectory, JournalStorage};
 pub use open::{JournalOpenReport, JournalSyncMode, RecoveredItem};
 pub use reader::JournalReader;

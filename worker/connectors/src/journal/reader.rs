@@ -1,11 +1,12 @@
 //! Reads the log's files from any record on, chunk by chunk, while the [`DurableLog`](super::DurableLog) writes them.
 
+use super::bad_sectors;
 use super::chunk::{self, CHUNK_HEAD, ChunkHeader};
 use super::damage::LogDamage;
 use super::disk;
 use super::segment::{SEGMENT_FRONT, SegmentHead, first_of, name_of};
 use super::walk::{RecordPlace, SegmentFile};
-use crate::error::{Error, ErrorContext, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -47,7 +48,13 @@ impl JournalReader {
     /// end of the log, which must be after `next`.
     pub fn skip_damage(&mut self, next: u64, durable: u64) -> Result<LogDamage> {
         let (end, bytes) = self.read_damage(next).unavailable(|| self.describe_log())?;
-        Ok(LogDamage::keep_aside(&self.directory, next, end.min(durable).max(next + 1), &bytes))
+        if end <= next {
+            let message = format!("{}: record {next} could not be read at first", self.describe_log());
+            return Err(Error::new(ErrorCode::Unavailable, message));
+        }
+
+        let end = end.min(durable).max(next + 1);
+        LogDamage::keep_aside(&self.directory, next, end, &bytes).unavailable(|| self.describe_log())
     }
 
     fn describe_log(&self) -> String {
@@ -93,7 +100,8 @@ impl JournalReader {
             Some((at, head)) => (at, head.first),
             None => (open.file.metadata()?.len(), u64::MAX),
         };
-        let bytes = disk::read(&open.file, place.intact_bytes, end_bytes.saturating_sub(place.intact_bytes) as usize)?;
+        let bytes =
+            bad_sectors::read(&open.file, place.intact_bytes, end_bytes.saturating_sub(place.intact_bytes) as usize)?;
         Ok((end.min(following_file), bytes))
     }
 
@@ -113,7 +121,7 @@ impl JournalReader {
 
         if let Some(first) = holder {
             let file = File::open(self.directory.join(name_of(first)))?;
-            let at = SegmentHead::read(&disk::read(&file, 0, SEGMENT_FRONT)?).map_or(0, |(_, length)| length);
+            let at = SegmentHead::read(&bad_sectors::read(&file, 0, SEGMENT_FRONT)?).map_or(0, |(_, length)| length);
             self.open = Some(OpenSegment { file, first, at, next: first });
         }
         Ok(following)
@@ -123,7 +131,7 @@ impl JournalReader {
 impl OpenSegment {
     /// Follows the headers to the chunk with this record. None: the file ends before it, or is damaged on the way.
     fn read_chunk(&mut self, record: u64) -> io::Result<Option<Vec<u8>>> {
-        while let Some(head) = ChunkHeader::read(&disk::read(&self.file, self.at, CHUNK_HEAD)?)
+        while let Some(head) = ChunkHeader::read(&bad_sectors::read(&self.file, self.at, CHUNK_HEAD)?)
             && head.first == self.next
         {
             let mut chunk = None;
@@ -131,7 +139,7 @@ impl OpenSegment {
                 if head.bytes > UNCHECKED_BYTES_MAX && head.bytes as u64 > self.file.metadata()?.len() {
                     break;
                 }
-                if !chunk::is_whole(chunk.insert(disk::read(&self.file, self.at, head.bytes)?)) {
+                if !chunk::is_whole(chunk.insert(bad_sectors::read(&self.file, self.at, head.bytes)?)) {
                     break;
                 }
             }
@@ -147,7 +155,7 @@ impl OpenSegment {
 
     fn locate_record(&self, record: u64) -> io::Result<RecordPlace> {
         let length = self.file.metadata()?.len();
-        SegmentFile { first: self.first, length, read: &|at, bytes| disk::read(&self.file, at, bytes) }
+        SegmentFile { first: self.first, length, read: &|at, bytes| bad_sectors::read(&self.file, at, bytes) }
             .locate_record(record)
     }
 }

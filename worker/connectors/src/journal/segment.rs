@@ -1,5 +1,6 @@
 //! A segment file of the log: its name is the number of its first record, and its header has the log's id.
 
+use super::bad_sectors;
 use super::disk::{self, JournalStorage};
 use super::extent::{self, LogExtent};
 use crate::error::{ErrorContext, Result};
@@ -89,7 +90,8 @@ pub fn id_of(directory: &Path) -> Result<Option<u64>> {
         Err(error) => return Err(error).unavailable(shown),
     };
 
-    let mut extent_id = None;
+    // An unreadable file is an error only if no other has the id.
+    let mut fallback: io::Result<Option<u64>> = Ok(None);
     for name in names.iter().filter(|name| first_of(name).is_some() || *name == extent::FILE) {
         let file = match File::open(directory.join(name)) {
             // The file was deleted, or the log was taken over by another job.
@@ -97,13 +99,20 @@ pub fn id_of(directory: &Path) -> Result<Option<u64>> {
             file => file.unavailable(shown)?,
         };
 
-        let front = disk::read(&file, 0, SEGMENT_FRONT).unavailable(shown)?;
-        if let Some((head, _)) = SegmentHead::read(&front) {
-            return Ok(Some(head.log));
+        match bad_sectors::read_strictly(&file, 0, SEGMENT_FRONT) {
+            Ok(front) => {
+                if let Some((head, _)) = SegmentHead::read(&front) {
+                    return Ok(Some(head.log));
+                }
+                if let Some(extent) = LogExtent::decode(&front) {
+                    fallback = Ok(Some(extent.log));
+                }
+            }
+            Err(error) if matches!(fallback, Ok(None)) => fallback = Err(error),
+            Err(_) => {}
         }
-        extent_id = extent_id.or(LogExtent::decode(&front).map(|extent| extent.log));
     }
-    Ok(extent_id)
+    fallback.unavailable(shown)
 }
 
 /// The first record of each file, in order.
