@@ -68,6 +68,8 @@ fn format_message(n: u64) -> String {
 struct KilledJob {
     work: TempDir,
     sender: Sender,
+    /// Further options of its table.
+    options: &'static str,
 }
 
 /// What the job has made of its damaged log.
@@ -78,7 +80,7 @@ struct Recovery {
 
 impl KilledJob {
     fn new(sender: Sender) -> KilledJob {
-        let job = KilledJob { work: tempfile::tempdir().expect("a temporary directory"), sender };
+        let job = KilledJob { work: tempfile::tempdir().expect("a temporary directory"), sender, options: "" };
         let mut running = job.start();
         CHECKPOINTED.for_each(|n| job.sender.deliver(&mut running, n));
         stop_job(running, job.work.path());
@@ -92,9 +94,10 @@ impl KilledJob {
     fn start(&self) -> RunningEfctl {
         let sql = format!(
             "SET 'execution.checkpointing.interval' = '1 h';
-             CREATE TABLE t (n BIGINT) WITH ({}, 'format' = 'json');
+             CREATE TABLE t (n BIGINT) WITH ({}, 'format' = 'json'{});
              SELECT * FROM t",
-            self.sender.format_options()
+            self.sender.format_options(),
+            self.options
         );
         let args = ["--state-dir", "state", "-p", "1", "--summary-json", "summary.json"];
         EfctlRun::sql(self.work.path(), &sql).args(&args).start().expect("efctl starts")
@@ -175,4 +178,24 @@ fn damaged_header_costs_nothing_and_other_damage_is_counted_and_kept_aside() {
         assert_eq!(job.recover_from(|_| Damage::FlipBit { at: bytes / 2, bit: 3 }.apply(&file)).lost, 1);
         assert_eq!(job.list_log_files().iter().filter(|path| has_extension(path, "damaged")).count(), 1);
     }
+}
+
+#[test]
+fn messages_that_wait_for_a_shared_write_are_not_skipped_with_a_damaged_end() {
+    let mut job = KilledJob::new(Sender::broker());
+    let Sender::Broker(broker) = &job.sender else { unreachable!() };
+    let mut session = broker.session(&TestMqttLogin::new("sensor")).expect("it connects");
+    session.publish("r", &[format_message(LAST).into_bytes()]).expect("it is taken");
+
+    // The last message waits at the broker, so it arrives while the job reads its log.
+    let file = job.find_newest_file();
+    Damage::Truncate { at: file.metadata().expect("it exists").len() as usize - 1 }.apply(&file);
+    job.options = ", 'ingest.log.sync-interval' = '1 min'";
+    let running = job.start();
+    wait::until(PATIENCE, || parse_numbers(&running.printed()).contains(&LAST));
+
+    let (printed, summary) = stop_job(running, job.work.path());
+    let expected: Vec<u64> = (ACKNOWLEDGED.start..ACKNOWLEDGED.end - 1).chain([LAST]).collect();
+    assert_eq!(parse_numbers(&printed), expected);
+    assert_eq!(summary["lost_messages"], 1, "{summary}");
 }

@@ -38,6 +38,8 @@ struct ProgressState {
     /// The number of damaged records that the sender has found, and the end of the last ones.
     damaged_records: u64,
     damage_end: u64,
+    /// The record that marks the end of the input.
+    input_end: Option<u64>,
     /// The log's identity as it is stored on disk.
     identity: StreamIdentity,
     /// The task was cancelled: no call waits for space any more.
@@ -72,6 +74,7 @@ impl SharedProgress {
             rowless_spans,
             damaged_records: 0,
             damage_end: 0,
+            input_end: None,
             identity,
             is_cancelled: false,
             failure: None,
@@ -165,6 +168,14 @@ impl SharedProgress {
 
     pub fn count_damaged_records(&self) -> u64 {
         lock(&self.state).damaged_records
+    }
+
+    pub fn input_end(&self) -> Option<u64> {
+        lock(&self.state).input_end
+    }
+
+    pub fn set_input_end(&self, record: u64) {
+        lock(&self.state).input_end = Some(record);
     }
 
     pub fn cancel_waits(&self) {

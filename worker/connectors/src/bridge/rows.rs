@@ -160,6 +160,9 @@ fn take_source_runs(schema: &mut Bytes) -> Result<Vec<SourceRun>> {
     Ok(runs)
 }
 
+/// The body of the record that marks the end of the input.
+pub const END_OF_INPUT: &[u8] = &[];
+
 /// The body of the chunk that a site sends in the place of damaged records: three omitted parts, and no event time.
 /// Parents of earlier releases read it as no rows.
 pub const LOST_RECORDS: &[u8] = &[0; 12];

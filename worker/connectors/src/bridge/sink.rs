@@ -14,7 +14,7 @@ use super::dropped::DroppedRecords;
 use super::identity::StreamIdentity;
 use super::progress::SharedProgress;
 use super::rate::HourlyWriteRate;
-use super::rows::{ChunkEncoder, SiteEventTime, attach_source_runs};
+use super::rows::{ChunkEncoder, END_OF_INPUT, SiteEventTime, attach_source_runs};
 use super::shortage::{ExhaustedSpace, ShortageRemedy};
 use super::source_positions::SourceRunRecorder;
 use super::waiting::{Backlog, BacklogTracker};
@@ -40,9 +40,6 @@ use std::thread::JoinHandle;
 const VERSION: u32 = 1;
 
 const BEFORE_ALL_CHECKPOINTS: Epoch = Epoch(0);
-
-/// The body of the record that marks the end of the input.
-const END_OF_INPUT: &[u8] = &[];
 
 /// Interval at which the free disk space is measured for the metrics.
 const SPACE_CHECK_INTERVAL_MS: u64 = 1000;
@@ -326,6 +323,7 @@ impl Sink for BridgeSink {
         self.flush_rows_and_event_time()?;
         self.input_end = BridgeInputEnd::Finished;
 
+        self.progress.set_input_end(self.journal.next_record());
         self.append_rowless_record(END_OF_INPUT)
     }
 

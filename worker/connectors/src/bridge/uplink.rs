@@ -7,7 +7,7 @@
 use super::bridges::{ParentEndpoint, RateLimitShare};
 use super::identity::StreamIdentity;
 use super::progress::SharedProgress;
-use super::rows::LOST_RECORDS;
+use super::rows::{END_OF_INPUT, LOST_RECORDS};
 use super::sender::{Action, BridgeSender, Event};
 use super::token::BridgeToken;
 use super::{PAUSE_MAX, PAUSE_MIN};
@@ -286,7 +286,13 @@ impl BridgeUplink {
 
     /// Returns a chunk without rows that has the numbers of the damaged records, so that the parent counts them.
     fn replace_damaged_records(&mut self, first: u64) -> Result<PendingChunk> {
-        let end = self.progress.committed_end().min(first + u64::from(u32::MAX));
+        // The parent waits for the end of the input, and that record has no content to lose.
+        let input_end = self.progress.input_end().unwrap_or(u64::MAX);
+        if first == input_end {
+            return Ok(PendingChunk { end: first + 1, bytes: seal(first, 1, END_OF_INPUT) });
+        }
+
+        let end = self.progress.committed_end().min(input_end).min(first + u64::from(u32::MAX));
         let damage = self.reader.skip_damage(first, end)?;
         let chunk = PendingChunk { end: damage.to, bytes: seal(first, damage.count_records() as u32, LOST_RECORDS) };
 

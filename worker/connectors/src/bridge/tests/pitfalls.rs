@@ -168,3 +168,23 @@ fn restored_partition_starts_at_its_watermark_and_never_regresses() {
     above.read(|above| above.times.last() == Some(&Some(600))).expect("it goes on");
     assert!(above.times.is_sorted(), "{:?}", above.times);
 }
+
+#[test]
+fn end_of_the_input_arrives_although_the_log_has_lost_its_end() {
+    let at = Rendezvous::port();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut sink = below(&at, directory.path(), None).expect("it opens");
+    let file = directory.path().join("log").join(crate::journal::segment::name_of(0));
+
+    write(&mut sink, 1, 0..5);
+    let intact = std::fs::read(&file).expect("it exists");
+    write(&mut sink, 2, 5..9);
+    sink.on_input_end().expect("there is space");
+    complete(&mut sink, 3);
+    std::fs::write(&file, intact).expect("writable");
+
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
+    above.read(|above| above.closed).expect("the end arrives");
+    assert_eq!(above.rows, [0, 1, 2, 3, 4]);
+    assert_eq!(counted(&above.source)[Counter::LostRows], 4);
+}
