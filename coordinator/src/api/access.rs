@@ -1,6 +1,7 @@
 //! The gRPC service for enrolling machines, and for tokens, members (enrolled workers and sites), the certificate
 //! authority and the audit log.
 
+use super::revocations::await_copy;
 use super::{LocalLogin, guard, now_ms};
 use crate::access::{CallerRole, UNKNOWN, UserRole};
 use crate::audit;
@@ -19,9 +20,7 @@ use ef_tls::{AccessToken as Text, ClusterKey, MemberRole, TokenSecret, check_pub
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -29,10 +28,6 @@ type Result<T> = std::result::Result<Response<T>, Status>;
 
 /// Number of audit log lines buffered for a client that is streaming the log.
 const BUFFERED_LINES_MAX: usize = 64;
-
-/// How long the response to a revocation waits for the copy of the metadata in the state store, and how often it looks.
-const COPY_TIMEOUT: Duration = Duration::from_secs(15);
-const COPY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The gRPC service for tokens, enrolment of machines, certificates and the audit log.
 #[derive(Clone)]
@@ -65,26 +60,6 @@ impl AccessService {
             return Err(Error::new(ErrorCode::Conflict, message));
         }
         Ok(self.security.as_ref().map_or_else(now_ms, |security| security.now_ms()))
-    }
-
-    /// Waits until the copy of the metadata has the revocation that was just made, so that no restore from it undoes that.
-    async fn await_copy(&self) -> std::result::Result<(), Error> {
-        let revocation = self.handle.get_audit_head().await?.index;
-        let is_missing = || self.group.borrow().copied_audit_index.is_some_and(|copied| copied < revocation);
-        let copied = async {
-            while is_missing() {
-                sleep(COPY_POLL_INTERVAL).await;
-            }
-        };
-
-        timeout(COPY_TIMEOUT, copied).await.map_err(|_| {
-            let cause = self.group.borrow().copy_failure.clone().unwrap_or_else(|| "the store is slow".into());
-            let message = format!(
-                "the revocation is in force, but has not reached the copy of the metadata in the state store, so \
-                 --restore would undo it until then: {cause}"
-            );
-            Error::new(ErrorCode::Conflict, message)
-        })
     }
 
     async fn read_authority(&self, handle: &LeaderHandle) -> std::result::Result<Authority, Error> {
@@ -275,7 +250,7 @@ impl access_server::Access for AccessService {
     async fn revoke_token(&self, request: Request<RevokeTokenRequest>) -> Result<Token> {
         let (handle, RevokeTokenRequest { id }) = guard::split_request(&self.handle, request);
         let token = handle.revoke_token(id, self.read_token_clock()?).await?;
-        self.await_copy().await?;
+        await_copy(&self.handle, &self.group).await?;
         Ok(Response::new(token))
     }
 
@@ -302,7 +277,7 @@ impl access_server::Access for AccessService {
         let at_ms = security.now_ms();
         check_member_name(role, &request.name)?;
         let member = handle.revoke_member(role, request.name, unknown, at_ms).await?;
-        self.await_copy().await?;
+        await_copy(&self.handle, &self.group).await?;
         Ok(Response::new(member))
     }
 

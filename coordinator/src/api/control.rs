@@ -1,11 +1,14 @@
 //! The gRPC service for efctl and other tools. Its unary methods are generated from the table in
 //! `leader/mailbox/calls.rs`: each calls the method of [`LeaderHandle`] with the same name.
 
+use super::revocations::await_copy;
 use super::{follow, guard};
+use crate::group_summary::GroupSummary;
 use crate::leader::{LeaderHandle, limits, with_control_calls};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::control_server;
 use ef_proto::wire::generated::control::*;
+use std::any::Any;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -17,12 +20,18 @@ type GrpcResult<T> = Result<Response<T>, Status>;
 pub struct ControlService {
     handle: LeaderHandle,
     closing: watch::Receiver<bool>,
+    /// Set if sites have certificates, which their deletion revokes.
+    group: Option<watch::Receiver<GroupSummary>>,
 }
 
 impl ControlService {
     /// Creates the gRPC control service. Its streaming responses end when `closing` becomes true.
     pub fn new(handle: LeaderHandle, closing: watch::Receiver<bool>) -> ControlService {
-        ControlService { handle, closing }
+        ControlService { handle, closing, group: None }
+    }
+
+    pub(super) fn with_group(self, group: Option<watch::Receiver<GroupSummary>>) -> ControlService {
+        ControlService { group, ..self }
     }
 }
 
@@ -35,7 +44,12 @@ macro_rules! implement_control_service {
         impl control_server::Control for ControlService {
             $(async fn $name(&self, request: Request<$request>) -> GrpcResult<$response> {
                 let (handle, request) = guard::split_request(&self.handle, request);
-                Ok(Response::new(handle.$name(request).await?))
+                let group = self.group.as_ref().filter(|_| is_revocation(&request));
+                let response = handle.$name(request).await?;
+                if let Some(group) = group {
+                    await_copy(&self.handle, group).await?;
+                }
+                Ok(Response::new(response))
             })*
 
             type WatchEventsStream = ReceiverStream<Result<JobEvent, Status>>;
@@ -66,6 +80,10 @@ macro_rules! implement_control_service {
 }
 
 with_control_calls!(implement_control_service);
+
+fn is_revocation(request: &dyn Any) -> bool {
+    request.downcast_ref::<DeleteSiteRequest>().is_some_and(|request| !request.dry_run)
+}
 
 /// Resolves a job name to its id before the job's events or logs are streamed, because the name may later refer to
 /// another job.

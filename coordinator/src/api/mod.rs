@@ -24,6 +24,7 @@ mod models;
 mod otlp;
 mod process;
 mod recorder;
+mod revocations;
 #[cfg(feature = "cluster")]
 mod site_admin;
 #[cfg(feature = "cluster")]
@@ -323,7 +324,8 @@ fn grpc(
     keepalive: Keepalive,
 ) -> Router<Stack<AuthGuard, Stack<LeaderForwarder, Identity>>> {
     let handle = gate.handle.clone();
-    let control = ControlService::new(handle.clone(), closing.clone());
+    let control = ControlService::new(handle.clone(), closing.clone())
+        .with_group(api_config.security.is_some().then(|| api_config.group()));
     let access = AccessService {
         handle: handle.clone(),
         security: api_config.security.clone(),

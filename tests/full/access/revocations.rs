@@ -21,6 +21,23 @@ fn get_jobs(work: &Path, address: &str, token: &str) -> FinishedRun {
     run.env("EFCTL_TOKEN", token).done()
 }
 
+fn is_connected(server: &LocalServer) -> bool {
+    server.owner.json(&["get", "sites"])[0]["state"] == "CONNECTED"
+}
+
+/// Lets the site `plant` join with a token, and waits until it is connected.
+fn start_site(work: &Path, parent: &LocalServer) -> TestProcess {
+    let join = parent.create_token(&["--role", "site"]);
+    let mut command = TestHost::loopback().command(&binary("efctl"));
+    command.args(["serve", "--data-dir", "site", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+    command.args(["--site", "plant", "--parent", &format!("https://{}", parent.ready["grpc"]), "--join", &join]);
+    command.current_dir(work);
+
+    let site = TestProcess::start("site", command, work).expect("it starts");
+    assert!(wait::until(PATIENCE, || is_connected(parent)), "{}", site.tail(20));
+    site
+}
+
 #[test]
 fn backup_suspends_all_credentials_until_its_owner_confirms_them() {
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -29,25 +46,7 @@ fn backup_suspends_all_credentials_until_its_owner_confirms_them() {
     let start = || LocalServer::start(work, "true", &["--tls", "--listen", &address]);
     let server = start();
     let [anna, bert] = ["anna", "bert"].map(|name| server.create_token(&["--role", "viewer", "--name", name]));
-    let join = server.create_token(&["--role", "site"]);
-
-    let mut command = TestHost::loopback().command(&binary("efctl"));
-    command.args([
-        "serve",
-        "--data-dir",
-        "site",
-        "--listen",
-        "127.0.0.1:0",
-        "--http",
-        "127.0.0.1:0",
-        "--site",
-        "plant",
-    ]);
-    command.args(["--parent", &format!("https://{address}"), "--join", &join]).current_dir(work);
-    let mut site = TestProcess::start("site", command, work).expect("it starts");
-    site.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
-    let is_connected = |server: &LocalServer| server.owner.json(&["get", "sites"])[0]["state"] == "CONNECTED";
-    assert!(wait::until(PATIENCE, || is_connected(&server)), "{}", server.owner.json(&["get", "sites"]));
+    let site = start_site(work, &server);
     drop(server);
     run_shell(work, "tar -cf backup.tar data");
 
@@ -124,4 +123,20 @@ fn copied_coordinators_take_their_confirmation_from_the_leader() {
     EfctlClient::owner(work.path(), &group.data_dir(1)).efctl(&["token", "confirm"]).success();
     assert!(wait::until(PATIENCE, || !(0..2).any(is_marked)));
     ask_with_token(0).success();
+}
+
+#[test]
+fn certificate_of_a_deleted_site_stays_revoked_after_a_restore() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let flags = ["--tls", "--state-dir", "state"];
+    let mut server = LocalServer::start(work.path(), "true", &flags);
+    drop(start_site(work.path(), &server));
+    assert!(wait::until(PATIENCE, || !is_connected(&server)));
+    server.owner.efctl(&["delete", "site", "plant"]).success();
+    server.process.kill();
+    run_shell(work.path(), "mv data/cluster.key key; rm -r data");
+
+    let server =
+        LocalServer::start(work.path(), "true", &[&flags[..], &["--restore", "key", "--force-restore"]].concat());
+    assert_eq!(server.owner.json(&["get", "members"])[0]["state"], "REVOKED");
 }
