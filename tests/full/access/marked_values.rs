@@ -191,6 +191,10 @@ fn secrets_and_variables_reach_no_viewer_and_no_site_that_does_not_need_them() {
         server.url()
     );
     let missing = |path: &str| format!("'filesystem', 'path' = '{path}', 'format' = 'json'");
+    let folder = cloud.process.ctl.directory().join(format!("in/{CLOUD_VARIABLE}"));
+    fs::create_dir(&folder).expect("writable");
+    fs::write(folder.join("bad.json"), "no JSON\n".repeat(200)).expect("writable");
+    let lenient = missing("in/${folder}") + ", 'json.ignore-parse-errors' = 'true', 'source.monitor-interval' = '1 s'";
     let number = "CAST(n AS STRING)";
     let jobs = [
         ("hook", job(&format!("{ticks}, 'tier' = 'gateway'"), &hook, number), "401"),
@@ -200,6 +204,7 @@ fn secrets_and_variables_reach_no_viewer_and_no_site_that_does_not_need_them() {
             job(ticks, "'blackhole'", "CAST(CAST('${api_key} ${folder}' || CAST(n AS STRING) AS INT) AS STRING)"),
             "RESTARTING",
         ),
+        ("lenient", job(&lenient, "'blackhole'", number), "bad.json"),
         ("site", job(&(missing("${input}") + ", 'tier' = 'gateway'"), &hook, number), SITE_VARIABLE),
     ];
 
@@ -209,7 +214,7 @@ fn secrets_and_variables_reach_no_viewer_and_no_site_that_does_not_need_them() {
     for (name, sql, _) in &jobs {
         cloud.admin.submit(name, sql, &flags);
     }
-    for (name, _, error) in &jobs[..3] {
+    for (name, _, error) in &jobs[..4] {
         await_in_description(&cloud.admin, name, error);
     }
     cloud.await_site("plant-a", "the error", |site| site.to_string().contains(SITE_VARIABLE));

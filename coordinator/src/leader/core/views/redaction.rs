@@ -59,5 +59,6 @@ impl ClusterView<'_> {
 }
 
 pub(super) fn list_loss_texts(losses: &mut Losses) -> impl Iterator<Item = &mut String> {
-    losses.said.iter_mut().chain(&mut losses.model_warnings)
+    let Losses { said, model_warnings, first_bad_row, first_bad_field, .. } = losses;
+    said.iter_mut().chain(model_warnings).chain([first_bad_row, first_bad_field])
 }
