@@ -3,6 +3,7 @@
 
 use super::Plan;
 use crate::ids::OperatorId;
+use crate::placement::Tier;
 use crate::redaction::HiddenSecrets;
 
 /// The prefixes of options that end in an operator's id.
@@ -10,6 +11,8 @@ const WITHHELD_ERRORS: &str = "job.withheld-errors.";
 const WITHHELD_COLUMNS: &str = "job.withheld-columns.";
 /// Set if the withheld errors include those that may quote `'residency.columns'`.
 const COVERS_COLUMNS: &str = "job.withheld-errors-cover-columns";
+/// The lowest tier whose restricted columns the operators would keep in their state on workers of that tier.
+const RESTRICTED_STATE: &str = "job.restricted-state";
 /// The prefix of options that end in `NUMBER.REPLACEMENT`, and hold a credential.
 const HIDDEN_VALUES: &str = "job.hidden-values.";
 
@@ -39,6 +42,15 @@ impl Plan {
     /// False for a stored plan whose planner withheld no errors for `'residency.columns'`, or if the job has none.
     pub fn covers_restricted_columns(&self) -> bool {
         self.config.contains_key(COVERS_COLUMNS)
+    }
+
+    pub fn set_tier_of_restricted_state(&mut self, tier: Tier) {
+        self.config.insert(RESTRICTED_STATE.into(), tier.name().into());
+    }
+
+    /// The lowest tier whose `'residency.columns'` would be in the job's checkpoints, because no site runs that tier.
+    pub fn tier_of_restricted_state(&self) -> Option<Tier> {
+        Tier::parse(self.config.get(RESTRICTED_STATE)?)
     }
 
     /// Leaves these columns out of the samples of an operator's rows.

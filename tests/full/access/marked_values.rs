@@ -6,6 +6,7 @@
 use super::secured_fleet::{SecuredCloud, assert_shows_no_mark, assert_stores_no_mark, list_files_with_mark};
 use ef_tests::cluster::{TestCluster, TestClusterOptions};
 use ef_tests::ctl::EfctlClient;
+use ef_tests::fleet::ServeProcess;
 use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::{self, PATIENCE};
 use std::fs;
@@ -168,6 +169,45 @@ fn restricted_columns_stay_at_a_worker_of_a_lower_tier() {
     assert_stores_no_mark(&work.path().join("data-coordinator"), &[PLATE]);
     assert_stores_no_mark(&cluster.state_files(), &[PLATE]);
     assert!(!list_files_with_mark(&work.path().join("logs"), PLATE).is_empty(), "the worker's own log has the details");
+}
+
+#[test]
+fn state_with_restricted_columns_waits_for_a_site() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut options = TestClusterOptions::patient(1);
+    options.workers[0].tier = "gateway".into();
+    let cluster = TestCluster::start(work.path(), options);
+
+    let input = work.path().join("input");
+    fs::create_dir(&input).expect("writable");
+    fs::write(input.join("1"), format!("{{\"plate\":\"{PLATE}\"}}\n")).expect("writable");
+    let job = |query: &str| {
+        format!(
+            "SET 'execution.checkpointing.interval' = '500 ms';
+             CREATE TABLE cars (plate STRING) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'json',
+               'source.monitor-interval' = '1 s', 'tier' = 'gateway', 'site.key' = 'plate', 'residency.columns' = 'plate');
+             CREATE TABLE result (plate STRING) WITH ('connector' = 'blackhole', 'tier' = 'gateway');
+             INSERT INTO result {query};",
+            input.display()
+        )
+    };
+    let stateful = job("SELECT plate FROM cars GROUP BY plate HAVING COUNT(*) > 0");
+    let reason = "it needs a site in that tier";
+
+    let waiting = cluster.submit("waiting", &stateful, &[]);
+    cluster.wait_job(&waiting, reason, PATIENCE, |row| row["reason"].as_str().is_some_and(|it| it.contains(reason)));
+
+    let copying = cluster.submit("copying", &job("SELECT plate FROM cars").replace("result", "copies"), &[]);
+    cluster.wait_checkpoint(&copying, 1);
+    let changed = cluster.write_sql("copying", &stateful.replace("result", "copies"));
+    let refused = cluster.efctl(&["submit", &changed, "--replace", &copying, "--allow-non-restored-state"]);
+    assert!(refused.code != Some(0) && refused.stderr.contains(reason), "{refused:?}");
+
+    let parent = cluster.url().to_owned();
+    let site = ServeProcess::start(&work.path().join("site"), &["--site", "a", "--parent", &parent]);
+    assert!(wait::until(PATIENCE, || site.ctl.job_state("waiting").is_some()), "{}", site.tail());
+    site.ctl.wait_checkpoint("waiting", 1);
+    assert_stores_no_mark(&cluster.state_files(), &[PLATE]);
 }
 
 #[test]

@@ -146,11 +146,18 @@ fn gateway_worker_sends_no_result_unasked() {
 fn restricted_columns_of_a_gateway_worker_are_withheld() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let cluster = start_with_gateway_worker(work.path());
-    submit_job(&cluster, "", ", 'tier' = 'gateway', 'residency.columns' = 'line'");
+    // Only a job that has state already may keep restricted columns in it on a worker.
+    let job = submit_job(&cluster, "", ", 'tier' = 'gateway'");
+    await_table(&cluster, "totals", to_json_rows(&[("a", 40), ("b", 20)]), "");
+    let savepoint = cluster.stop_with_savepoint(&job);
+    let sql = std::fs::read_to_string(cluster.directory().join("lines.sql")).expect("it was submitted");
+    let sql = sql.replace("'gateway'", "'gateway', 'residency.columns' = 'line'");
+    cluster.wait_state(&cluster.submit("lines", &sql, &["--from-savepoint", &savepoint]), "RUNNING", PATIENCE);
 
     let without_line = |n: i64| json!({ "line": null, "n": n });
     await_table(&cluster, "totals", [20, 40].map(without_line).into(), "");
-    await_table(&cluster, "largest", [0, 2, 3].map(without_line).into(), "");
+    add_input(&cluster, "0.json", &[("d", 5)]);
+    await_table(&cluster, "largest", vec![without_line(5)], "since the job was restored");
 
     // A source's rows are sampled only from the first request on.
     let mut file_number = 1;

@@ -68,6 +68,21 @@ fn columns_of_a_lookup_table_stay_in_its_tier() {
 }
 
 #[test]
+fn plan_is_marked_if_workers_would_keep_restricted_values_in_their_state() {
+    let find_tier = |query: &str| {
+        let on_workers = PlanOptions { is_for_cluster: true, ..PlanOptions::default() };
+        let planned = plan_part(&text(query, ""), &BTreeMap::new(), on_workers, &AnyModel).expect("accepted");
+        planned.plan.tier_of_restricted_state()
+    };
+    let local_windows = |select: &str| windows(select, "lane, ", "").replace("above", "below");
+
+    assert_eq!(find_tier(&local_windows("lane, SUM(speed), COUNT(*)")), Some(Tier::Gateway));
+    assert_eq!(find_tier(&local_windows("lane, 1.0, COUNT(DISTINCT plate)")), Some(Tier::Gateway));
+    assert_eq!(find_tier(&local_windows("lane, 1.0, COUNT(plate)")), None);
+    assert_eq!(find_tier("INSERT INTO below (t) SELECT UPPER(plate) FROM cars"), None);
+}
+
+#[test]
 fn errors_are_withheld_where_they_may_quote_a_restricted_value() {
     let list_private = |query: &str, options: PlanOptions| {
         let plan = plan_part(&text(query, ""), &BTreeMap::new(), options, &AnyModel).expect("accepted").plan;

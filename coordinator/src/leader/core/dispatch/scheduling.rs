@@ -3,6 +3,7 @@
 //! `CLUSTER` is false in builds for a single device; testing it leaves the cluster's code out of them.
 
 use crate::leader::core::LeaderCore;
+use crate::leader::core::job::residency::explain_why_plan_needs_site;
 use crate::meta::MetaCommand;
 use crate::scheduler::{PlacementError, WorkerView};
 use ef_proto::checkpoint::Manifest;
@@ -36,6 +37,13 @@ impl LeaderCore {
             if !is_ready {
                 continue;
             }
+            if CLUSTER && let Some(reason) = self.explain_why_job_waits_for_site(&job_id) {
+                if let Some(mut controller) = self.job_controller(&job_id, now) {
+                    controller.mark_job_pending(reason);
+                }
+                continue;
+            }
+
             let planner = self.slot_planner();
             if CLUSTER && planner.must_leave_slots_to_preemptor(&job_id, now) {
                 continue;
@@ -64,6 +72,12 @@ impl LeaderCore {
                 }
             }
         }
+    }
+
+    /// Such a job is planned again when a site connects. One that has state already continues where it ran.
+    fn explain_why_job_waits_for_site(&self, job_id: &JobId) -> Option<String> {
+        self.meta.jobs.get(job_id).filter(|job| !job.has_run())?;
+        explain_why_plan_needs_site(&self.executions.get(job_id)?.plan, self.config.tier)
     }
 
     fn handle_lack_of_slots(&mut self, job_id: &JobId, mut reason: String, now: u64) {

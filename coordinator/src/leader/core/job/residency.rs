@@ -1,4 +1,5 @@
-//! Keeps the values of `'residency.columns'` out of the reports of a job whose stored plan does not.
+//! Keeps the values of `'residency.columns'` out of this cluster's checkpoints, and out of the reports of a job whose stored
+//! plan does not.
 //!
 //! The planner lists the operators whose errors may quote such a value. A plan that an earlier release has stored lacks
 //! that list, and is used until the job's SQL or parallelism changes. All its operators in a lower tier count as listed.
@@ -10,6 +11,15 @@ use ef_proto::ids::OperatorId;
 use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::Job;
+
+/// Why workers must not run a plan for a coordinator in the tier `here`, if they would upload restricted values as state.
+pub fn explain_why_plan_needs_site(plan: &Plan, here: Tier) -> Option<String> {
+    let tier = plan.tier_of_restricted_state().filter(|tier| *tier < here)?;
+    Some(format!(
+        "the job keeps values of 'residency.columns' in its state, which workers would upload from tier {tier}; it needs \
+         a site in that tier, which keeps its own checkpoints"
+    ))
+}
 
 pub fn has_uncovered_columns(job: &JobRecord, plan: &Plan) -> bool {
     Feature::Site.is_built() && !plan.covers_restricted_columns() && mentions_restricted_columns(&job.sql, &job.vars)

@@ -7,6 +7,7 @@
 
 use super::RequestHandler;
 use crate::leader::core::effects::LeaderEffect;
+use crate::leader::core::job::residency::explain_why_plan_needs_site;
 use crate::leader::core::slots::SlotRequest;
 use crate::leader::core::tier_split::tier_split_to_wire;
 use crate::leader::core::views::check_job_not_owned_by_parent;
@@ -73,6 +74,15 @@ impl<'a> RequestHandler<'a> {
         let job = self.find_job_with_replaceable_sql(&job_id.0)?;
         let old_tasks = Plan::decode(&job.plan)?.tasks();
         let new_plan = Plan::decode(&change.plan)?;
+        let is_changed = change.text.as_ref().is_some_and(|new| new.sql != job.sql || new.vars != job.vars);
+        if CLUSTER
+            && is_changed
+            && job.has_run()
+            && let Some(reason) = explain_why_plan_needs_site(&new_plan, self.view.config.tier)
+        {
+            return Err(Error::invalid(reason));
+        }
+
         let new_tasks = new_plan.tasks();
         let regions: Vec<u32> = (0..old_tasks.regions.max(new_tasks.regions)).collect();
 

@@ -7,6 +7,6 @@
 pub mod adapt;
 pub mod check;
 mod expressions;
-mod operators;
+pub mod operators;
 pub mod tables;
 mod value;
