@@ -353,6 +353,9 @@ impl FactoryFleet {
         self.cloud.kill();
         CLOUD.iter().for_each(|part| put(&backup.join(part), &self.cloud.ctl.directory().join(part)));
         self.cloud.restart();
+
+        let owner = EfctlClient::owner(&self.work.path().join("owner"), &self.cloud.ctl.directory().join("data"));
+        owner.efctl(&["token", "confirm"]).success();
     }
 
     pub fn tails(&self) -> String {

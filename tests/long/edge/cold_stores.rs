@@ -158,6 +158,7 @@ fn region_disks(chain: &mut ColdStoreChain) {
     chain.north.place.kill();
     put(&copy, &chain.north.data());
     chain.north.place.restart();
+    chain.north.place.ctl.efctl(&["token", "confirm"]).success();
     chain.work();
     chain.check_cloud("after the region was restored");
 
