@@ -159,7 +159,7 @@ def latency(args: argparse.Namespace) -> None:
             finally:
                 process.kill()
 
-    session = onnxruntime.InferenceSession("resnet50.onnx", providers=[("CUDAExecutionProvider", {"prefer_nhwc": "1"})])
+    session = onnxruntime.InferenceSession("resnet50.onnx", providers=["CUDAExecutionProvider"])
     bare = measure_milliseconds(partial(session.run, None, {"x": numpy.zeros((1, 3, 224, 224), numpy.float16)}))
     print(f"one camera: {times[0]:.2f} ms, without the model {times[1]:.2f} ms, the bare call {bare:.2f} ms")
 

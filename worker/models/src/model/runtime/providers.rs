@@ -26,7 +26,7 @@ pub fn open_session(file: &[u8], device: DeviceSettings) -> Result<ProviderSessi
     let open = |providers| open_with_providers(file, device.name, providers);
     match device.name {
         "cpu" => open(Vec::new()),
-        "cuda" => open(vec![configure_cuda().with_prefer_nhwc(true).build()]),
+        "cuda" => open(vec![configure_cuda().build()]),
         "tensorrt" => open_with_tensorrt(file, device),
         // With the type AUTO, this provider takes no nodes.
         "openvino" => {
