@@ -23,6 +23,9 @@ pub const GUARDED: &str = "guarded";
 /// The role that may log in only without TLS. A test has to create it.
 pub const UNENCRYPTED: &str = "unencrypted";
 
+/// A role without privileges that may log in like `postgres`. A test has to create it.
+pub const OBSERVER: &str = "observer";
+
 static SHARED: OnceLock<Result<PostgresServer, String>> = OnceLock::new();
 
 /// A real PostgreSQL server started for tests.
@@ -227,7 +230,7 @@ impl ServerBinary for PostgresBinary {
         }
         let access = format!(
             "hostssl all {GUARDED} 127.0.0.1/32 scram-sha-256\nhostnossl all {UNENCRYPTED} 127.0.0.1/32 trust\n\
-             host all postgres 127.0.0.1/32 trust\n"
+             host all postgres,{OBSERVER} 127.0.0.1/32 trust\n"
         );
         Ok(std::fs::write(home.join("data/pg_hba.conf"), access)?)
     }

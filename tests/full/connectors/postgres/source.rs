@@ -2,7 +2,7 @@
 
 use super::{ONCE, assert_fails, run, start, table, until_answer};
 use ef_tests::recorded::difference;
-use ef_tests::servers::postgres::PostgresDatabase;
+use ef_tests::servers::postgres::{OBSERVER, PostgresDatabase};
 use ef_tests::table::objects;
 use ef_tests::{shared, wait};
 use std::time::Duration;
@@ -229,17 +229,18 @@ fn row_from_the_future_does_not_hide_the_next_rows() {
 #[test]
 fn row_whose_time_is_the_start_of_an_older_transaction_is_read() {
     let postgres = &PostgresDatabase::create("older");
-    postgres.ask("CREATE ROLE observer LOGIN");
+    postgres.ask(&format!("CREATE ROLE {OBSERVER} LOGIN"));
 
     for constraint in ["PRIMARY KEY", "NOT NULL"] {
         let work = tempfile::tempdir().expect("a temporary directory");
         postgres.ask(&format!(
             "DROP TABLE IF EXISTS t; CREATE TABLE t (id bigint, ts timestamptz {constraint} DEFAULT now());
-             GRANT SELECT ON t TO observer; INSERT INTO t VALUES (1)"
+             GRANT SELECT ON t TO {OBSERVER}; INSERT INTO t VALUES (1)"
         ));
         // This role may not see what the sessions of other roles do.
         let sql = copying(postgres, "t", "id BIGINT, ts TIMESTAMP_LTZ(6), PRIMARY KEY (ts) NOT ENFORCED", FOLLOWS);
-        let mut running = start(work.path(), &sql.replacen("'username' = 'postgres'", "'username' = 'observer'", 1));
+        let mut running =
+            start(work.path(), &sql.replacen("'username' = 'postgres'", &format!("'username' = '{OBSERVER}'"), 1));
         until_answer(&mut running, postgres, COPIED, "1");
 
         let mut older = postgres.begin("SELECT 1");

@@ -86,8 +86,8 @@ impl CommitMarksTable {
     fn explain_denial(&self, reason: &str) -> Error {
         let table = &self.0;
         Error::invalid(format!(
-            "cannot create the table of commit markers: {reason}; run `CREATE TABLE {table} {COLUMNS}` and grant the role \
-             SELECT, INSERT and UPDATE on it, or set 'sink.delivery-guarantee' to 'at-least-once'"
+            "cannot create the table of commit markers: {reason}; use 'at-least-once', or run `CREATE TABLE {table} {COLUMNS}` \
+             and grant SELECT, INSERT and UPDATE"
         ))
     }
 
