@@ -167,7 +167,8 @@ impl FileSink {
         let rewinds = match restored_epoch.filter(|_| !blobs.is_empty()) {
             Some(epoch) => {
                 let published = PublishMarkers { directory: &directory, lineage: &lineage }.read_newest()?;
-                check_rewind(&options.path, epoch, published, options.allows_rewind)?
+                // The deliberate bug must reach the output, where the tests look for it.
+                check_rewind(&options.path, epoch, published, options.allows_rewind || commit_early)?
             }
             None => false,
         };

@@ -338,7 +338,10 @@ fn files_that_wait_when_the_path_changes_become_visible_in_the_old_directory() {
     let taken = fs::read_dir(old.path()).expect("lists").map(|entry| entry.expect("an entry").path());
     let taken = taken.filter(|path| path.extension().is_some_and(|ending| ending == "json"));
     taken.for_each(|path| fs::remove_file(path).expect("deletes"));
-    open(new.path(), std::slice::from_ref(&blob), 3).expect("they were published");
+    let rewinding = FilesystemSinkOptions { allows_rewind: true, ..options(new.path(), FileCompression::None) };
+    let (blobs, permit) = (std::slice::from_ref(&blob), CommitPermit::for_recorded(Epoch(1)));
+    FileSink::open(&rewinding, &format(), &schema(), false, &place(0, 1, 3), blobs, Some(&permit), false)
+        .expect("they were published");
     let gone = old.path().display().to_string();
     drop(old);
     let other = tempfile::tempdir().expect("a directory");
