@@ -42,6 +42,10 @@ pub fn quote_masked_line(sql: &str, line_number: usize) -> String {
 
 /// Replaces each character of a credential with `*`, so that columns keep their positions. The SQL may be invalid.
 pub fn mask_credentials(sql: &str) -> String {
+    mask_urls(&mask_option_values(sql))
+}
+
+fn mask_option_values(sql: &str) -> String {
     let parts: Vec<&str> = sql.split('\'').collect();
     let mut masked_parts = Vec::with_capacity(parts.len());
     let mut credential_index = None;
@@ -58,11 +62,30 @@ pub fn mask_credentials(sql: &str) -> String {
             credential_index = Some(index);
             masked_parts.push(mask_value(part));
         } else {
-            masked_parts.push(part.split_inclusive('\n').map(mask_url_credentials).collect());
+            masked_parts.push((*part).to_owned());
         }
     }
 
     masked_parts.join("'")
+}
+
+/// A URL ends at the end of its line or string, but continues after a doubled quote.
+fn mask_urls(sql: &str) -> String {
+    let mut masked = String::with_capacity(sql.len());
+    let mut start = 0;
+    let mut quotes = sql.match_indices('\'').map(|(position, _)| position).peekable();
+
+    while start <= sql.len() {
+        let end = quotes.next().unwrap_or(sql.len());
+        if quotes.next_if_eq(&(end + 1)).is_some() {
+            continue;
+        }
+
+        masked.extend(sql[start..end].split_inclusive('\n').map(mask_url_credentials));
+        masked.extend((end < sql.len()).then_some('\''));
+        start = end + 1;
+    }
+    masked
 }
 
 fn is_credential_key(key: &str) -> bool {
@@ -149,6 +172,7 @@ mod tests {
             ("jdbc:sqlserver://db:1433;password=a&@;user=me", "jdbc:sqlserver://db:1433;password=***;user=me"),
             ("https://me:ab@host/?api_key=ü&apiKey=cd", "https://me:**@host/?api_key=*&apiKey=**"),
             ("mqtt://me:a?b;c@host", "mqtt://me:*****@host"),
+            ("https://me:a''b@host/it''s?key=c''d&token=e", "https://me:****@host/it''s?key=****&token=*"),
         ] {
             assert_eq!(mask_credentials(&format!("'url' = '{url}', 'a'")), format!("'url' = '{masked}', 'a'"));
         }
