@@ -123,6 +123,10 @@ fn gateway_disks(chain: &mut ColdStoreChain) {
     let copy = chain.work.path().join("copy");
     chain.stores[MOSS].site.place.kill();
     put(&chain.stores[MOSS].site.data(), &copy);
+    // The image of a disk includes the output of file sinks, which would otherwise refuse the older state.
+    let alarms = chain.stores[MOSS].site.place.ctl.directory().join("alarms");
+    let copied_alarms = chain.work.path().join("copied-alarms");
+    put(&alarms, &copied_alarms);
     chain.stores[MOSS].site.place.restart();
     let seconds = chain.work();
     chain.check_cloud("after a backup");
@@ -138,6 +142,7 @@ fn gateway_disks(chain: &mut ColdStoreChain) {
             assert!(wait::until(PATIENCE, || store.broker.said().matches("Sending SUBACK").count() > before));
         } else {
             put(&copy, &store.site.data());
+            put(&copied_alarms, &alarms);
             store.site.place.restart();
         }
         await_words(&chain.cloud, &["events", JOB], &format!("site `{}` {words}", store.site.name));
