@@ -87,6 +87,13 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// The published and the staged files of a sink of images: all but the markers of its newest checkpoint.
+pub fn list_image_files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = files(directory);
+    found.retain(|path| !path.to_string_lossy().contains("/.staging/.published-"));
+    found
+}
+
 /// Writes a video or images of a moving test pattern with a counter.
 pub fn pattern(path: &Path, seconds: u32, arguments: &str) {
     let mut command = std::process::Command::new("ffmpeg");

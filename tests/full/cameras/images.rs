@@ -247,7 +247,7 @@ fn monitored_images_become_one_file_each_although_the_job_is_killed() {
         }
         job.until(|| published() >= if round == 5 { 60 } else { round * 10 + 1 }).expect("images are published");
     }
-    assert_eq!((published(), files(&out).len()), (60, 60), "{:?}", files(&out));
+    assert_eq!((published(), list_image_files(&out).len()), (60, 60), "{:?}", files(&out));
     let sizes = select(
         work.path(),
         &format!(

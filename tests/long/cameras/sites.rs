@@ -1,7 +1,7 @@
 //! Three sites with a camera each: exact totals in the cloud, and no image on any link.
 
 use crate::full::cameras::videos::{snapshots, views};
-use crate::full::cameras::{data, files, json_sink, number, workspace, written};
+use crate::full::cameras::{data, files, json_sink, list_image_files, number, workspace, written};
 use ef_tests::fleet::ServeProcess;
 use ef_tests::fleet::jobs::await_site;
 use ef_tests::proxy::LinkProxy;
@@ -165,7 +165,7 @@ fn totals_equal_the_sites_own_although_one_is_offline_one_is_killed_and_the_dete
         assert_eq!((own(site, "passes").len(), own(site, "frames").len()), (6, column("b", "ms").len()), "{site}");
         assert_eq!(column(site, "version"), [1, 2].into(), "{site}");
         assert_eq!(column(site, "ms"), column("b", "ms"), "{site}");
-        let snapshots = files(&work.path().join(site).join("snapshots"));
+        let snapshots = list_image_files(&work.path().join(site).join("snapshots"));
         assert!(
             snapshots.len() == 6 && snapshots.iter().all(|path| has_image(&std::fs::read(path).expect("readable"))),
             "{snapshots:?}"

@@ -1,7 +1,7 @@
 //! A real detector follows the visitors in a whole video, also across kills.
 
 use crate::full::cameras::videos::{assert_crossings, durations, outputs, snapshots, views};
-use crate::full::cameras::{data, files, json_sink, number, select, workspace, written, yolox};
+use crate::full::cameras::{data, files, json_sink, list_image_files, number, select, workspace, written, yolox};
 use ef_tests::EfctlRun;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
@@ -76,7 +76,7 @@ fn gated_video_gives_the_same_rows_and_snapshots_after_ten_kills() {
     let [uncut, killed] = [&uncut, &killed].map(|work| {
         let content =
             |path: PathBuf| (path.file_name().expect("a name").to_owned(), std::fs::read(&path).expect("readable"));
-        files(&work.join("snapshots")).into_iter().map(content).collect::<Vec<_>>()
+        list_image_files(&work.join("snapshots")).into_iter().map(content).collect::<Vec<_>>()
     });
     assert!(uncut.len() == 6 && uncut == killed, "{} and {} snapshots", uncut.len(), killed.len());
 }

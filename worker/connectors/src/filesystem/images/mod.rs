@@ -10,7 +10,7 @@ mod sink;
 #[cfg(feature = "vision")]
 mod source;
 
-use super::options::{FILE_NAME, MAX_AGE, MAX_SIZE, MONITOR_INTERVAL, PATH, RETENTION_SCOPE};
+use super::options::{ALLOW_REWIND, FILE_NAME, MAX_AGE, MAX_SIZE, MONITOR_INTERVAL, PATH, RETENTION_SCOPE};
 use crate::connector::{
     Connector, ConnectorInfo, PlannedSink, PlannedSource, SinkProperties, SourceProperties, TableDeclaration, TableUse,
 };
@@ -44,6 +44,7 @@ struct ImageFilesOptions {
     max_age_ms: Option<u64>,
     max_bytes: Option<u64>,
     deletes_foreign_files: bool,
+    allows_rewind: bool,
 }
 
 impl ImageFilesOptions {
@@ -68,6 +69,7 @@ impl ImageFilesOptions {
             max_age_ms: MAX_AGE.read(options, positive(parse_duration_ms))?,
             deletes_foreign_files: RETENTION_SCOPE.choice(options, [("table", false), ("directory", true)])?,
             max_bytes: MAX_SIZE.read(options, positive(parse_memory_bytes))?,
+            allows_rewind: ALLOW_REWIND.flag(options)?,
         })
     }
 }
@@ -129,6 +131,6 @@ impl Connector for ImageFilesConnector {
     fn open_sink(&self, arguments: crate::connector::SinkArguments<'_>) -> crate::error::Result<Box<dyn crate::Sink>> {
         let crate::connector::SinkArguments { mut opening, schema, restore, .. } = arguments;
         let options = ImageFilesOptions::parse(&mut opening.options, schema)?;
-        Ok(Box::new(sink::ImageFilesSink::open(options, schema, opening.place, restore.blobs)?))
+        Ok(Box::new(sink::ImageFilesSink::open(options, schema, opening.place, &restore)?))
     }
 }

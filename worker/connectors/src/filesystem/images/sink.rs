@@ -9,10 +9,12 @@ use super::ledger::{ImageLedger, PublishedImage};
 use super::name::FileNameTemplate;
 use super::retention::ImageRetention;
 use crate::error::{ErrorContext, Result};
+use crate::filesystem::marker::PublishMarkers;
+use crate::filesystem::rewind::check_rewind;
 use crate::filesystem::sink::create;
 use crate::format::encode::text::PlainTextFormatter;
 use crate::sync::lock;
-use crate::{CommitPermit, RejectedRows, Sink, SubtaskContext, check_version};
+use crate::{CommitPermit, RejectedRows, Sink, SinkRestore, SubtaskContext, check_version};
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
 use ef_columns::images::{ImageFault, PixelPermit, report_fault};
@@ -55,6 +57,9 @@ struct StagedImage {
 #[derive(Serialize, Deserialize)]
 struct StoredImages {
     version: u32,
+    /// None in checkpoints of older EdgeFlow versions.
+    #[serde(default)]
+    lineage: Option<String>,
     images: Vec<StagedImage>,
 }
 
@@ -66,6 +71,9 @@ pub struct ImageFilesSink {
     image_column: usize,
     /// The name of this run's staged files, up to their number.
     prefix: String,
+    /// Names the marker files in the staging directory; see `filesystem/rewind.rs`.
+    lineage: String,
+    subtask: u32,
     staged: Vec<StagedImage>,
     /// Only the first subtask deletes old images.
     retention: Option<ImageRetention>,
@@ -82,9 +90,9 @@ impl ImageFilesSink {
         options: ImageFilesOptions,
         schema: &Schema,
         place: &SubtaskContext,
-        restored: &[Vec<u8>],
+        restore: &SinkRestore<'_>,
     ) -> Result<ImageFilesSink> {
-        let directory = PathBuf::from(options.path);
+        let directory = PathBuf::from(&options.path);
         let template = options.file_name.expect("the planner has required it");
         create(&directory.join(STAGING))?;
         let owner = format!("{}-{}.", place.job, place.operator);
@@ -93,6 +101,27 @@ impl ImageFilesSink {
             .then(|| directory.join(STAGING).join(format!("{:016x}.ledger", hash_bytes(place.table.as_bytes()))));
         let retention =
             ImageRetention::new(&directory, &template.extension, ledger.clone(), options.max_age_ms, options.max_bytes);
+
+        let mut images = Vec::new();
+        let mut restored_lineage = None;
+        for blob in restore.blobs {
+            let stored: StoredImages =
+                serde_json::from_slice(blob).corrupt(|| "the state of a sink of images".into())?;
+            check_version("a sink of images", stored.version, VERSION)?;
+            restored_lineage = restored_lineage.or(stored.lineage);
+            images.extend(stored.images);
+        }
+
+        let restored_epoch = restore.permit.as_ref().map(|permit| permit.epoch().0);
+        let mut lineage = format!("{:016x}", hash_bytes(owner.as_bytes()));
+        if let Some(epoch) = restored_epoch.filter(|_| !restore.blobs.is_empty()) {
+            let continued = restored_lineage.unwrap_or_else(|| lineage.clone());
+            let published =
+                PublishMarkers { directory: &directory.join(STAGING), lineage: &continued }.read_newest()?;
+            if !check_rewind(&options.path, epoch, published, options.allows_rewind)? {
+                lineage = continued;
+            }
+        }
 
         let sink = ImageFilesSink {
             kind: match template.extension.to_ascii_lowercase().as_str() {
@@ -109,6 +138,8 @@ impl ImageFilesSink {
                 .position(|field| field.ty == DataType::Bytes)
                 .expect("the planner has required it"),
             prefix: format!("{owner}{}-{}-", place.incarnation, place.index),
+            lineage,
+            subtask: place.index,
             staged: Vec::new(),
             retention: retention.filter(|_| place.index == 0),
             wants_checkpoint: false,
@@ -118,13 +149,12 @@ impl ImageFilesSink {
             ledger,
         };
 
+        let is_mine = |subtask: u32| subtask % place.parallelism.max(1) == place.index;
+        PublishMarkers { directory: &sink.directory.join(STAGING), lineage: &sink.lineage }
+            .rewind(restored_epoch, is_mine)?;
+
         // Each subtask publishes all restored images that are on its machine, so none is left for the clean-up to find.
-        for blob in restored {
-            let stored: StoredImages =
-                serde_json::from_slice(blob).corrupt(|| "the state of a sink of images".into())?;
-            check_version("a sink of images", stored.version, VERSION)?;
-            sink.publish(&stored.images)?;
-        }
+        sink.publish(&images, restored_epoch)?;
 
         sink.delete_unpublished(&owner, place.incarnation).unavailable(|| sink.cannot("clean up"))?;
         Ok(sink)
@@ -150,8 +180,17 @@ impl ImageFilesSink {
         Ok(())
     }
 
-    fn publish(&self, images: &[StagedImage]) -> Result<()> {
-        if images.is_empty() { Ok(()) } else { self.rename_staged(images).unavailable(|| self.cannot("publish")) }
+    /// `epoch` is the checkpoint that covers all of these images.
+    fn publish(&self, images: &[StagedImage], epoch: Option<u64>) -> Result<()> {
+        if images.is_empty() {
+            return Ok(());
+        }
+
+        if let Some(epoch) = epoch {
+            let markers = PublishMarkers { directory: &self.directory.join(STAGING), lineage: &self.lineage };
+            markers.write(self.subtask, epoch)?;
+        }
+        self.rename_staged(images).unavailable(|| self.cannot("publish"))
     }
 
     fn rename_staged(&self, images: &[StagedImage]) -> io::Result<()> {
@@ -253,13 +292,15 @@ impl Sink for ImageFilesSink {
             sync(&self.directory.join(STAGING)).unavailable(|| self.cannot("write"))?;
         }
         self.staged.iter_mut().for_each(|image| image.epoch = image.epoch.or(Some(epoch)));
-        serde_json::to_vec(&StoredImages { version: VERSION, images: self.staged.clone() })
-            .internal(|| "the state of a sink of images".into())
+        let stored =
+            StoredImages { version: VERSION, lineage: Some(self.lineage.clone()), images: self.staged.clone() };
+        serde_json::to_vec(&stored).internal(|| "the state of a sink of images".into())
     }
 
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
         let count = self.staged.partition_point(|image| image.epoch.is_some_and(|epoch| epoch <= permit.epoch()));
-        self.publish(&self.staged[..count])?;
+        let due = &self.staged[..count];
+        self.publish(due, due.last().and_then(|image| image.epoch).map(|epoch| epoch.0))?;
         self.staged.drain(..count);
         if let Some(retention) = self.retention.as_mut().filter(|_| count > 0) {
             retention.published();
