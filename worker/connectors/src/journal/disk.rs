@@ -2,7 +2,7 @@
 
 use super::{bad_sectors, extent};
 use ef_store::{FileLock, sync_directory};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
