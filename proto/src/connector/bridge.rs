@@ -67,6 +67,9 @@ pub struct BridgeSinkOptions {
     /// This stream's rows are sent to the parent before those of the site's other streams.
     #[serde(default)]
     pub urgent: bool,
+    /// `'sink.allow-output-rewind'`: a job that is restored to an older state may send rows to `address` again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_rewind: bool,
     #[serde(default, skip_serializing_if = "BridgeReaders::is_empty")]
     pub readers: BridgeReaders,
 }

@@ -47,6 +47,7 @@ mod tests {
                 drops_oldest,
                 rate_limit: None,
                 urgent: false,
+                allows_rewind: false,
                 readers: Default::default(),
             })
         };

@@ -180,6 +180,12 @@ impl ReceiverHub {
                     self.stream, hello.stream
                 ));
             }
+            Some(Body::Hello(hello)) if hello.forbids_rewind && self.receiver.is_rewound(&hello) => {
+                let reason = "the job has gone back to an older state, and rows that have arrived since would be sent \
+                              again: start it from a newer checkpoint, or set 'sink.allow-output-rewind' to 'true'";
+                self.close_session(session, Status::failed_precondition(reason));
+                return Ok(());
+            }
             Some(Body::Hello(hello)) => Event::Hello { session, hello },
             Some(Body::Chunk(bytes)) => {
                 let (first, count, _) =

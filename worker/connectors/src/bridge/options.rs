@@ -29,6 +29,12 @@ const SITE_ADDRESS: OptionSpec = OptionSpec::new(
 );
 const LOG_SIZE: OptionSpec =
     OptionSpec::new("log.max-size", LOG_SIZE_ACCEPTED, "At the site: disk space for buffered rows.").or("1 gb");
+const ALLOW_REWIND: OptionSpec = OptionSpec::new(
+    "sink.allow-output-rewind",
+    OptionSpec::FLAG,
+    "At the site: whether a job restored from an old checkpoint or disk may send rows that the cloud already has.",
+)
+.or("false");
 const LISTEN: OptionSpec = OptionSpec::new(
     "listen",
     ADDRESS_ACCEPTED,
@@ -47,7 +53,8 @@ const ON_GAP: OptionSpec = OptionSpec::new(
 .or("fail");
 
 /// All options of the connector.
-pub const OPTIONS: &[&OptionSpec] = &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &LISTEN, &TOKEN, &ON_GAP];
+pub const OPTIONS: &[&OptionSpec] =
+    &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &ALLOW_REWIND, &LISTEN, &TOKEN, &ON_GAP];
 
 pub(super) fn parse_sink_options(options: &mut TableOptions) -> Result<BridgeSinkOptions, OptionError> {
     let log_bytes = LOG_SIZE.given(options, parse_log_bytes)?;
@@ -61,6 +68,7 @@ pub(super) fn parse_sink_options(options: &mut TableOptions) -> Result<BridgeSin
         drops_oldest: uplink.drops_oldest,
         rate_limit: uplink.rate_limit,
         urgent: uplink.urgent,
+        allows_rewind: ALLOW_REWIND.flag(options)?,
         readers: BridgeReaders::default(),
     })
 }

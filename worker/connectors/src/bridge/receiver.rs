@@ -185,6 +185,12 @@ impl BridgeReceiver {
         self.sites.values().map(|site| site.cursor.lost).sum()
     }
 
+    /// Whether the site's log has gone back to before records that were read.
+    pub fn is_rewound(&self, hello: &Hello) -> bool {
+        let rewrite = self.sites.get(&hello.site).and_then(|site| site.cursor.find_rewrite(&hello.starts, hello.end));
+        rewrite == Some(LogRewrite::Restored)
+    }
+
     pub fn is_connected(&self, site: &str) -> bool {
         self.sites.get(site).is_some_and(|site| site.session.is_some())
     }

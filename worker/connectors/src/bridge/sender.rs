@@ -219,9 +219,9 @@ impl BridgeSender {
             starts: self.starts.clone(),
             first: self.first,
             end: self.committed_end,
-            // The ranges of deleted records that held no rows are filled in later, by the thread that sends this
-            // message.
+            // The thread that sends this message fills in the other fields.
             silent: Vec::new(),
+            forbids_rewind: false,
         })
     }
 }

@@ -92,6 +92,7 @@ fn options(site: &str, address: &str) -> connector::BridgeSinkOptions {
         drops_oldest: false,
         rate_limit: None,
         urgent: false,
+        allows_rewind: false,
         readers: Default::default(),
     }
 }

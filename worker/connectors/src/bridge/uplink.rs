@@ -41,6 +41,8 @@ pub struct BridgeUplink {
     /// Reports whether the parent site is reachable. The job keeps running without it, and rows wait on the disk.
     pub stall_reporter: StallReporter,
     pub sender: BridgeSender,
+    /// The parent must refuse a log that would repeat rows.
+    pub forbids_rewind: bool,
     pub reader: JournalReader,
     /// The directory of the file that identifies the log to the parent site.
     pub directory: PathBuf,
@@ -268,7 +270,8 @@ impl BridgeUplink {
     }
 
     fn build_hello_message(&self, hello: Hello) -> Up {
-        Up { body: Some(Body::Hello(Hello { silent: self.progress.rowless_spans(), ..hello })) }
+        let hello = Hello { silent: self.progress.rowless_spans(), forbids_rewind: self.forbids_rewind, ..hello };
+        Up { body: Some(Body::Hello(hello)) }
     }
 
     /// Returns None if the record was deleted to free space. The sender state machine learns that in its next step.

@@ -219,6 +219,7 @@ impl<'a> JobPartBuilder<'a> {
             drops_oldest,
             rate_limit,
             urgent,
+            allows_rewind: false,
             readers: self.describe_bridge_readers(port, to),
         };
 

@@ -170,6 +170,7 @@ impl RandomPlanGenerator {
                 drops_oldest: self.flag(),
                 rate_limit: self.option(RandomPlanGenerator::number),
                 urgent: self.flag(),
+                allows_rewind: false,
                 readers: crate::connector::BridgeReaders { keep_state: self.flag(), fill_gaps: self.flag() },
             }),
             9 => SinkConnector::Described(SinkSpec {

@@ -78,22 +78,26 @@ impl SiteCursor {
         self.read.next = next;
     }
 
+    /// Why the log with this history, whose records from `end` on are new, may repeat rows that were read.
+    pub(super) fn find_rewrite(&self, history: &[Start], end: u64) -> Option<LogRewrite> {
+        // A copy of the site's disk that continues where it was last read repeats nothing.
+        let resumes_old_position = self.old_positions().any(|old| resumes_at_position(history, end, old));
+        let rewrite = if self.is_copy_of_same_log(history) { LogRewrite::Restored } else { LogRewrite::New };
+        (self.are_read_records_rewritten(history, end) && !resumes_old_position).then_some(rewrite)
+    }
+
+    fn are_read_records_rewritten(&self, history: &[Start], end: u64) -> bool {
+        find_divergence_point(history, &self.read.starts, self.read.next).min(end) < self.read.next
+    }
+
     /// If the new version of the log departs from the one being read, keeps the current position as an old one, and
     /// records whether rows may be repeated.
     fn record_divergence(&mut self, history: &[Start], end: u64) {
-        let common_end = find_divergence_point(history, &self.read.starts, self.read.next).min(end);
-        let are_read_records_rewritten = common_end < self.read.next;
-        let is_copy = self.is_copy_of_same_log(history);
-
-        // A copy of the site's disk that continues where it was last read repeats nothing.
-        let resumes_old_position = self.old_positions().any(|old| resumes_at_position(history, end, old));
-        if are_read_records_rewritten && !resumes_old_position {
-            self.rewrite = Some(if is_copy { LogRewrite::Restored } else { LogRewrite::New });
-        }
+        self.rewrite = self.find_rewrite(history, end).or(self.rewrite);
 
         // Two copies of a site's disk can take turns connecting, so the position is needed even without a rewrite.
-        let is_other_copy = is_copy && !continues_history(history, &self.read.starts);
-        if are_read_records_rewritten || is_other_copy {
+        let is_other_copy = self.is_copy_of_same_log(history) && !continues_history(history, &self.read.starts);
+        if self.are_read_records_rewritten(history, end) || is_other_copy {
             self.given_up.push(self.read.clone());
         }
     }

@@ -98,6 +98,8 @@ impl BridgeSink {
             progress: progress.clone(),
             stall_reporter: context.stall_reasons.reporter(),
             sender,
+            // The parent of a split job drops the repeats that it recognises, and a fresh start is intended to repeat.
+            forbids_rewind: !options.address.is_empty() && !options.allows_rewind && restored_log_id.is_some(),
             reader: JournalReader::new(log_path),
             directory: directory.clone(),
         };

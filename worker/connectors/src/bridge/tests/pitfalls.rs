@@ -188,3 +188,31 @@ fn end_of_the_input_arrives_although_the_log_has_lost_its_end() {
     assert_eq!(above.rows, [0, 1, 2, 3, 4]);
     assert_eq!(counted(&above.source)[Counter::LostRows], 4);
 }
+
+#[test]
+fn sender_that_would_repeat_rows_is_refused_until_it_allows_that() {
+    let at = Rendezvous::port();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut sink = below(&at, directory.path(), None).expect("it opens");
+    let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
+    write(&mut sink, 1, 0..2);
+    above.read(|above| above.rows.len() == 2).expect("they come");
+    let older = complete(&mut sink, 2);
+    write(&mut sink, 3, 2..4);
+    above.read(|above| above.rows.len() == 4).expect("they come");
+    drop(sink);
+
+    let context = SubtaskContext { durable: Some(directory.path().into()), ..place() };
+    let restore = SinkRestore { blobs: std::slice::from_ref(&older), ..SinkRestore::default() };
+    let mut sink = BridgeSink::open(&options("a", &at.address), &schema(), &context, &restore).expect("it opens");
+    let rewound = write(&mut sink, 4, 2..5);
+    let is_refused = || format!("{:?}", context.stall_reasons.most_severe()).contains("sink.allow-output-rewind");
+    above.read(|_| is_refused()).expect("no failure");
+    assert_eq!(above.rows, [0, 1, 2, 3]);
+    drop(sink);
+
+    let allowing = connector::BridgeSinkOptions { allows_rewind: true, ..options("a", &at.address) };
+    let _sink = open(&allowing, &schema(), &at, directory.path(), Some((4, &rewound))).expect("it opens");
+    above.read(|above| above.rows.len() == 7).expect("they come");
+    assert_eq!(above.rows, [0, 1, 2, 3, 2, 3, 4]);
+}
