@@ -411,6 +411,38 @@ fn restore_older_than_committed_output_is_refused_unless_allowed() {
 }
 
 #[test]
+fn second_successor_of_a_checkpoint_is_refused_unless_allowed() {
+    let kafka = KafkaServer::shared();
+    let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());
+    let run = |with: &str, args: &[&str]| {
+        let sql = copy(client, &topics, FOLLOW, &format!("{EXACTLY_ONCE}{with}"));
+        EfctlRun::sql(work.path(), &sql).args(args)
+    };
+    let mut visible = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
+    let mut deliver = |job: EfctlRun, rows: std::ops::Range<i64>, records| {
+        client.produce(&topics.input, &numbers(rows)).expect("rows are written");
+        let mut running = job.start().expect("efctl starts");
+        running.until(|| visible.records() >= records).expect("rows come");
+        running.signal(libc::SIGINT);
+        running.wait().expect("it stops");
+    };
+
+    deliver(run("", &["--state-dir", "first"]), 0..100, 100);
+    let (_, last) = checkpoints(&work.path().join("first")).pop_last().expect("rows are visible");
+    let last = last.to_str().expect("text");
+    deliver(run("", &["--state-dir", "second", "--restore", last]), 100..200, 200);
+    deliver(run("", &["--state-dir", "second"]), 200..300, 300);
+
+    // The first job's own commit marker has not moved since its last checkpoint.
+    let failed = error(run("", &["--state-dir", "third", "--restore", last]).done());
+    assert!(failed.contains("already and would be written again"), "{failed}");
+    assert_exact(client, &topics.output, 0..300);
+
+    deliver(run(", 'sink.allow-output-rewind' = 'true'", &["--state-dir", "first"]), 300..400, 600);
+    deliver(run("", &["--state-dir", "first"]), 400..500, 700);
+}
+
+#[test]
 fn sink_mistakes_are_reported_before_any_row_is_read() {
     let kafka = KafkaServer::shared();
     let (client, topics, work) = (kafka.client(), topics(kafka.client()), work());

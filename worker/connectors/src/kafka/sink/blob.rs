@@ -44,6 +44,19 @@ pub struct SlotState {
     /// If the oldest unpublished epoch is partly written: how many bytes of its rows are known to be in Kafka.
     #[prost(uint64, optional, tag = "8")]
     pub next_bytes: Option<u64>,
+    /// The fork markers that the first transaction of this id has yet to commit.
+    #[prost(message, repeated, tag = "9")]
+    pub forks: Vec<ForkPoint>,
+}
+
+/// A checkpoint after which a new transactional id has begun to write.
+#[derive(Clone, PartialEq, Message)]
+pub struct ForkPoint {
+    /// The transactional id of subtask 0 in that checkpoint.
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
 }
 
 /// The rows of one checkpoint epoch that are not in Kafka yet, as a checkpoint stores them: inline, or as the name of a file.
@@ -141,6 +154,7 @@ mod tests {
             segments: vec![segment(5, ""), segment(6, "000006.rows")],
             unchecked: Some(3),
             next_bytes: Some(1000),
+            forks: vec![ForkPoint { id: "p-i-1-0-1".into(), epoch: 2 }],
         };
         let blob = KafkaSinkState::new(vec![slot]);
         assert_eq!(KafkaSinkState::decode(&blob.encode()), Ok(blob.clone()));

@@ -3,7 +3,9 @@
 //! as long as necessary, so
 //! that the task need not.
 
+use super::blob::ForkPoint;
 use super::deliveries::{KafkaSinkFailure, marker_group};
+use super::forks::ForkCheck;
 use super::mark::{CommitMarker, CommitPosition};
 use super::refusal::RejectionRetryState;
 use super::slot::{Action, Event, SlotOutcome, TransactionSlot};
@@ -31,6 +33,8 @@ pub struct OwnedSlot {
     /// Rows that are not known to be in Kafka, in ascending order of epochs.
     pub segments: VecDeque<Arc<SpoolSegment>>,
     pub tolerance: RejectionRetryState,
+    /// The fork markers that the first transaction commits.
+    pub forks: Vec<ForkPoint>,
 }
 
 impl OwnedSlot {
@@ -171,6 +175,8 @@ struct SlotWork {
     segments: Vec<Arc<SpoolSegment>>,
     batch_bytes: usize,
     first_restorable_epoch: u64,
+    fork_check: Option<ForkCheck>,
+    forks: Vec<ForkPoint>,
     /// The transactional id, used in error and log messages.
     id: String,
 }
@@ -255,6 +261,9 @@ impl Shared {
                 }
             }
 
+            if matches!(event, Event::Committed { .. }) {
+                slot.forks.clear();
+            }
             if matches!(event, Event::Committed { .. }) && slot.tolerance.is_isolating() {
                 slot.tolerance.end_isolation();
                 slot.rules.replace_producer();
@@ -302,6 +311,8 @@ impl Shared {
                         segments,
                         batch_bytes,
                         first_restorable_epoch,
+                        fork_check: ForkCheck::for_slot(slot),
+                        forks: slot.forks.clone(),
                         id: slot.id.clone(),
                     });
                 }
@@ -323,11 +334,17 @@ fn execute(
     let started_ms = now_ms();
     match job.action {
         Action::Fence => target.fence(job.batch_bytes, stop).map(|()| Event::Fenced),
-        Action::ReadMarker => Ok(match target.read_marker(&job.segments)? {
-            Some(CommitMarker { position, stamp: Some(stamp) }) => Event::StampedMarker(position, stamp),
-            marker => Event::Marker(marker.map(|marker| marker.position)),
-        }),
+        Action::ReadMarker => {
+            if let Some(check) = job.fork_check {
+                target.check_fork(check)?;
+            }
+            Ok(match target.read_marker(&job.segments)? {
+                Some(CommitMarker { position, stamp: Some(stamp) }) => Event::StampedMarker(position, stamp),
+                marker => Event::Marker(marker.map(|marker| marker.position)),
+            })
+        }
         Action::Commit { skip, upto } => {
+            target.set_forks(job.forks.clone());
             target.forget_omitted_rows(job.first_restorable_epoch);
             let sent = target.commit(skip, upto, &job.segments, stop);
             let took_ms = now_ms() - started_ms;

@@ -1,5 +1,5 @@
 //! The consumer groups whose offsets hold the commit marker of a transactional id, and the further pages of its list of
-//! omitted rows. The groups have no members.
+//! omitted rows, or its fork marker. The groups have no members.
 
 use super::super::client::{self, KafkaClientContext};
 use super::deliveries::{KafkaSinkFailure, KafkaSinkIdentity, marker_group};
@@ -7,7 +7,7 @@ use super::mark::CommitMarker;
 use super::omitted::{OmittedRows, parse_marker};
 use crate::error::{Error, ErrorCode};
 use rdkafka::config::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerGroupMetadata};
 use rdkafka::error::KafkaError;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::time::Duration;
@@ -25,6 +25,15 @@ impl<'a> MarkerGroup<'a> {
     /// Page 0 is the marker itself.
     pub fn open(whose: &'a KafkaSinkIdentity, config: &ClientConfig, page: usize) -> Result<Self, KafkaSinkFailure> {
         let name = if page == 0 { marker_group(&whose.id) } else { format!("{}{page}", marker_group(&whose.id)) };
+        MarkerGroup::open_named(whose, config, name)
+    }
+
+    /// The group that holds the fork marker of transactional id `id`.
+    pub fn open_fork(whose: &'a KafkaSinkIdentity, config: &ClientConfig, id: &str) -> Result<Self, KafkaSinkFailure> {
+        MarkerGroup::open_named(whose, config, format!("{}f", marker_group(id)))
+    }
+
+    fn open_named(whose: &'a KafkaSinkIdentity, config: &ClientConfig, name: String) -> Result<Self, KafkaSinkFailure> {
         let context = KafkaClientContext::new(whose.name.clone(), whose.now_ms);
         let created = config.clone().set("group.id", &name).create_with_context(context);
         let consumer = created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
@@ -64,6 +73,13 @@ impl<'a> MarkerGroup<'a> {
                 "the commit marker of transactional id `{id}` has the unexpected offset {other:?}"
             ))),
         }
+    }
+
+    /// Sets the group's offset, outside any transaction.
+    pub fn write(&self, epoch: u64) -> Result<(), KafkaSinkFailure> {
+        let mut offsets = TopicPartitionList::new();
+        let listed = offsets.add_partition_offset(&self.whose.topic, 0, Offset::Offset(epoch as i64));
+        listed.and_then(|()| self.consumer.commit(&offsets, CommitMode::Sync)).map_err(|error| self.explain(&error))
     }
 
     fn explain(&self, error: &KafkaError) -> KafkaSinkFailure {

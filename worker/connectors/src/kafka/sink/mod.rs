@@ -26,6 +26,7 @@ mod committer;
 mod compaction;
 mod deliveries;
 mod direct;
+mod forks;
 mod mark;
 mod marker_group;
 mod omitted;
@@ -34,6 +35,7 @@ mod producer;
 mod record;
 mod record_fault;
 mod refusal;
+mod restore;
 mod rows;
 mod sender;
 mod slot;
@@ -59,16 +61,17 @@ use ef_proto::connector::{DeliveryGuarantee, KafkaSinkOptions};
 use ef_proto::ids::Epoch;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::schema::Schema;
+use forks::list_fork_points;
 use mark::CommitPosition;
 use producer::{KafkaPartitioner, batch_bytes, number};
 use rdkafka::config::ClientConfig;
 use refusal::RejectionRetryState;
+use restore::{decode_slots, owned};
 use rows::KafkaRecordEncoder;
 use sender::KafkaRecordSender;
 use slot::TransactionSlot;
 use spool::{KafkaSpool, SpoolSegment, SpooledBytes};
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -181,7 +184,11 @@ pub fn sink(
         check(&plain, &whose, patience)?;
     }
 
+    let moved = restore.blobs.len() as u32 != place.parallelism || slots.iter().any(|slot| slot.inherited);
     if !slots.iter().any(|slot| !slot.inherited) {
+        // Only after a move do checkpoints wait for subtask 0, which must read its fork marker before this id commits it.
+        let forks =
+            if moved { list_fork_points(&decode_slots(&restore)?, permitted, &options.topic) } else { Vec::new() };
         let id =
             format!("{}-{}-{}-{}-{}", options.id_prefix, place.job, place.operator, place.index, place.incarnation);
         slots.push(OwnedSlot {
@@ -197,10 +204,10 @@ pub fn sink(
                 .allow_rewind(options.allow_rewind || restore.permit.is_none()),
             segments: VecDeque::new(),
             tolerance: fresh.tolerance,
+            forks,
         });
     }
 
-    let moved = restore.blobs.len() as u32 != place.parallelism || slots.iter().any(|slot| slot.inherited);
     let restored = if moved && !restore.blobs.is_empty() { Some(permitted) } else { None };
     let state = KafkaCommitterState { slots, permitted, restored, ..Default::default() };
     Ok(Box::new(ExactlyOnceKafkaSink {
@@ -303,55 +310,6 @@ impl ExactlyOnceKafkaSink {
     }
 }
 
-/// The transactional ids, with their pending rows, that this subtask takes over from the checkpoint, and the checkpoint's epoch.
-fn owned(
-    options: &KafkaSinkOptions,
-    restore: &SinkRestore<'_>,
-    directory: &Path,
-    held: &SpooledBytes,
-    place: &SubtaskContext,
-    fresh: NewSlotSettings,
-) -> Result<(Vec<OwnedSlot>, u64)> {
-    let permitted = restore.permit.as_ref().map_or(0, |permit| permit.epoch().0);
-    let mut slots = Vec::new();
-    for (number, state) in inheritance(restore, place)?.into_iter().enumerate() {
-        let unchecked = state.unchecked.or(Some(permitted));
-        // A transactional id from another job, subtask or topic only finishes its restored rows, and gets no new ones.
-        let inherited = state.job != place.job || state.subtask != place.index || state.topic != options.topic;
-        let SlotState { id, subtask, job, topic, committed, segments, unchecked: _, next_bytes } = state;
-        let committed = committed.map(|whole| CommitPosition::from_stored(whole, next_bytes));
-        let rules = TransactionSlot::new(committed, options.marker_lost, fresh.budget, fresh.bugs);
-        let rules = rules.restored_from(permitted, unchecked).allow_rewind(options.allow_rewind);
-        let segments_left = VecDeque::new();
-        let tolerance = fresh.tolerance;
-        let mut slot = OwnedSlot { inherited, rules, segments: segments_left, id, subtask, job, topic, tolerance };
-        let directory = directory.join(format!("restored-{number}"));
-        for (number, state) in segments.into_iter().enumerate() {
-            // File names contain the transactional id, so each file is in only one of the old subtasks' directories.
-            let downloaded = restore.files.iter().map(|old| old.directory.path());
-            let downloaded = downloaded.into_iter().find(|path| path.join(&state.file).exists());
-            let to = directory.join(format!("{number:08}.rows"));
-            slot.add(SpoolSegment::restore(state, downloaded, to, held.clone())?);
-        }
-        slots.push(slot);
-    }
-
-    if fresh.bugs.no_fence {
-        slots.retain(|slot| !slot.inherited);
-    }
-    Ok((slots, permitted))
-}
-
-/// The transactional ids of old subtasks, with their pending rows, that this subtask takes over.
-fn inheritance(restore: &SinkRestore<'_>, place: &SubtaskContext) -> Result<Vec<SlotState>> {
-    let mut slots = Vec::new();
-    for blob in restore.blobs.iter().filter(|blob| !blob.is_empty()) {
-        slots.extend(KafkaSinkState::decode(blob)?.slots);
-    }
-    slots.retain(|slot| slot.subtask % place.parallelism.max(1) == place.index);
-    Ok(slots)
-}
-
 impl Sink for ExactlyOnceKafkaSink {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         self.hold_back()?;
@@ -415,6 +373,7 @@ impl Sink for ExactlyOnceKafkaSink {
             segments,
             unchecked: own.rules.unchecked(),
             next_bytes: committed.and_then(|(_, next_bytes)| next_bytes),
+            forks: own.forks.clone(),
         };
 
         if self.commit_early {

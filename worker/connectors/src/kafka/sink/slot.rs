@@ -181,6 +181,10 @@ impl TransactionSlot {
         TransactionSlot { allows_rewind, ..self }
     }
 
+    pub fn allows_rewind(&self) -> bool {
+        self.allows_rewind
+    }
+
     /// The restored epoch that has yet to be compared with the sink's progress marker in Kafka. It is stored in the
     /// next checkpoint, so that a later run of the job does the check if this one does not.
     pub fn unchecked(&self) -> Option<u64> {

@@ -2,8 +2,12 @@
 //! with the marker. Temporary errors are distinguished from those that the user must fix. `slot` decides the order of
 //! the requests. A record that the broker refuses fails its transaction; it is rejected, and the next attempt leaves it out.
 
+mod retries;
+
 use super::super::client;
+use super::blob::ForkPoint;
 use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity};
+use super::forks::ForkCheck;
 use super::mark::{CommitMarker, CommitPosition, EpochPart};
 use super::marker_group::MarkerGroup;
 use super::omitted::{OmittedRows, RecordPosition, format_marker};
@@ -18,6 +22,7 @@ use rdkafka::consumer::ConsumerGroupMetadata;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, Producer};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use retries::insist;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -28,9 +33,6 @@ const PIECE: Duration = Duration::from_millis(250);
 /// Timeout of a call to a broker, as a number of 250 ms waits. The producer is then dropped, and a new one fences the
 /// transactional id.
 const PATIENCE: u32 = 240;
-
-/// How long to poll for the client's events.
-const EVENTS: Duration = Duration::from_millis(1);
 
 /// The Kafka client's retry backoff. Jitter may shorten it by a fifth.
 const REPEATS_MS: u64 = 2_000;
@@ -64,6 +66,7 @@ pub struct TransactionalProducer {
     omitted: OmittedRows,
     /// The marker that was last read or sent. A refresh, which has no rows, repeats its stamp.
     last_marker: Option<CommitMarker>,
+    forks: Vec<ForkPoint>,
     /// For fault injection in tests: the number of commits since a commit response was last dropped. None: no response
     /// is dropped.
     loses_after: Option<u32>,
@@ -100,6 +103,7 @@ impl TransactionalProducer {
             rejected,
             omitted: OmittedRows::default(),
             last_marker: None,
+            forks: Vec::new(),
             loses_after: None,
             producer: None,
             group: None,
@@ -154,6 +158,15 @@ impl TransactionalProducer {
         }
         self.last_marker = Some(marker);
         Ok(Some(marker))
+    }
+
+    pub fn check_fork(&self, check: ForkCheck) -> Done<()> {
+        check.run(&self.whose, &self.consumer_config)
+    }
+
+    /// Sets the fork markers that the next transaction commits.
+    pub fn set_forks(&mut self, forks: Vec<ForkPoint>) {
+        self.forks = forks;
     }
 
     /// Completes a marker's list of omitted rows, back to `first_epoch`.
@@ -268,7 +281,7 @@ impl TransactionalProducer {
         *self.last_marker.insert(CommitMarker { position, stamp })
     }
 
-    /// Adds the marker to the transaction, with all pages of its list.
+    /// Adds the marker to the transaction, with all pages of its list, and the fork markers.
     fn send_marker(
         &self,
         mut producer: BaseProducer<KafkaDeliveryReports>,
@@ -276,6 +289,13 @@ impl TransactionalProducer {
         marker: CommitMarker,
         stop: &AtomicBool,
     ) -> Done<(BaseProducer<KafkaDeliveryReports>, ConsumerGroupMetadata)> {
+        for fork in &self.forks {
+            let fork_group = MarkerGroup::open_fork(&self.whose, &self.consumer_config, &fork.id)?.describe();
+            let fork_group = fork_group.ok_or_else(|| self.report_not_ready())?;
+            let offsets = self.list_offset(fork.epoch as i64, "", &producer)?;
+            producer = self.send_offset(producer, fork_group, offsets, stop)?.0;
+        }
+
         let (offset, pages) = format_marker(marker, &self.omitted);
         for (number, page) in pages.iter().enumerate().skip(1) {
             let page_group = MarkerGroup::open(&self.whose, &self.consumer_config, number)?.describe();
@@ -455,42 +475,6 @@ fn position(segments: &[Arc<SpoolSegment>], mut byte: u64) -> RecordPosition {
         byte -= segment.bytes;
     }
     unreachable!("a record that was sent lies within the segments of its transaction")
-}
-
-/// Repeats a call as long as it only reports a timeout.
-fn insist(
-    whose: &KafkaSinkIdentity,
-    pieces: u32,
-    producer: &BaseProducer<KafkaDeliveryReports>,
-    stop: &AtomicBool,
-    mut call: impl FnMut() -> std::result::Result<(), KafkaError>,
-) -> Done<()> {
-    for _ in 0..pieces {
-        let error = match call() {
-            Ok(()) => {
-                producer.context().answered();
-                return Ok(());
-            }
-            Err(error) => error,
-        };
-
-        let again = match &error {
-            KafkaError::Transaction(error) => error.is_retriable(),
-            KafkaError::Flush(code) => *code == RDKafkaErrorCode::OperationTimedOut,
-            _ => false,
-        };
-        if !again {
-            return Err(producer.context().why(whose, &error));
-        }
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
-
-        // Report the stall to the user before the call times out.
-        producer.poll(EVENTS);
-        producer.context().waits();
-    }
-    Err(whose.not_answered(producer.context().context(), stop))
 }
 
 /// The result of a request that the exactly-once sink makes to Kafka.

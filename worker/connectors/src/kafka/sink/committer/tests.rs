@@ -25,6 +25,7 @@ fn restore_slot(epoch: u64, allows_rewind: bool) -> OwnedSlot {
         rules: rules.restored_from(epoch, Some(BACKUP_EPOCH)).allow_rewind(allows_rewind),
         segments: VecDeque::new(),
         tolerance: RejectionRetryState::new(BATCH_BYTES),
+        forks: Vec::new(),
     }
 }
 
