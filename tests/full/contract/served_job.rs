@@ -47,18 +47,19 @@ impl ServedJob {
         check().map_err(|error| anyhow::anyhow!("{error:#}\n{}", self.0.tail()))
     }
 
-    /// Checks that the job reports the one row that it has lost: now, after a kill, and when it has ended.
-    pub fn check_single_loss(&mut self) -> Result<()> {
-        self.await_ok(|| self.find_single_loss())?;
+    /// Checks that the job reports its lost rows: now, after a kill, and when it has ended. `rows`: their number, if known.
+    pub fn check_loss(&mut self, rows: Option<u64>) -> Result<()> {
+        self.await_ok(|| self.find_loss(rows))?;
         self.0.restart();
-        self.await_ok(|| self.find_single_loss())?;
+        self.await_ok(|| self.find_loss(rows))?;
         self.stop()?;
-        self.find_single_loss()
+        self.find_loss(rows)
     }
 
-    fn find_single_loss(&self) -> Result<()> {
+    fn find_loss(&self, rows: Option<u64>) -> Result<()> {
+        let expected = format!("some input: {}", rows.map_or(String::new(), |rows| format!("{rows} ")));
         let why = self.0.ctl.efctl(&["why", NAME]).stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-        ensure!(why.contains("some input: 1 "), "`efctl why` does not report one lost row: {why}");
+        ensure!(why.contains(&expected), "`efctl why` lacks `{expected}`: {why}");
         Ok(())
     }
 }

@@ -250,7 +250,7 @@ fn check_loss(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
         ensure!(!read_objects(&directory.join("bad")).is_empty(), "the error table is empty");
         Ok(())
     })?;
-    job.check_single_loss()
+    job.check_loss(Some(1))
 }
 
 fn check_keyed(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {

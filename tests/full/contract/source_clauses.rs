@@ -70,6 +70,11 @@ pub trait TestInput {
         true
     }
 
+    /// Whether the job also counts losses while the input is idle.
+    fn has_other_losses(&self) -> bool {
+        false
+    }
+
     /// Whether the input takes rows while no job reads it.
     fn is_buffered(&self) -> bool {
         true
@@ -281,7 +286,7 @@ fn check_loss(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
     input.append_poison()?;
     input.append(20..30)?;
     job.await_ok(|| check_present(&read_ids(directory), 20..30))?;
-    job.check_single_loss()
+    job.check_loss((!input.has_other_losses()).then_some(1))
 }
 
 /// Compares a disturbed run of a generator with an undisturbed run of one subtask.

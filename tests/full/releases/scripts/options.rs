@@ -324,7 +324,7 @@ const FAMILIES: &[OptionVariants] = &[
             "'mode' = 'hash', 'ttl' = '7 d'",
             "'mode' = 'hash', 'sink.buffer-flush.max-rows' = '10'",
             "'mode' = 'hash', 'sink.buffer-flush.interval' = '0 s'",
-            "'mode' = 'hash', 'sink.delivery-guarantee' = 'exactly-once'",
+            "'mode' = 'hash', 'sink.delivery-guarantee' = 'at-least-once'",
             "'mode' = 'hash', 'sink.max-retries' = '3'",
             "'mode' = 'hash', 'connect.timeout' = '3 s'",
             "'mode' = 'hash', 'command.timeout' = '3 s'",
