@@ -53,6 +53,9 @@ impl ServedJob {
         self.0.restart();
         self.await_ok(|| self.find_loss(rows))?;
         self.stop()?;
+
+        let why = self.0.ctl.efctl(&["why", NAME]).stdout;
+        ensure!(!why.contains("restarting"), "`efctl why` reports the restart of a job that has ended: {why}");
         self.find_loss(rows)
     }
 

@@ -119,6 +119,8 @@ impl ClusterView<'_> {
         };
         let stall_kind = match job.state {
             _ if job.is_paused_for_parent() => None,
+            // The execution keeps its last stall when the job ends.
+            JobState::Finished => None,
             JobState::Pending => Some(StallKind::Workers),
             JobState::Restarting | JobState::Deploying if !job.cause.is_empty() => {
                 Some(stall::stall_reason_for_failure(&job.cause, job.failure_kind()).kind)
