@@ -227,10 +227,11 @@ fn format_1_cluster_resumes_and_its_savepoint_starts_a_job() {
         cluster.wait_state("pumps", "FINISHED", PATIENCE);
         assert_whole("the job of the cluster", &rows(&stored.join("out")), &expected);
 
-        // A job that starts from a savepoint writes new files into the same directory.
+        // With consent, a job that starts from an older savepoint writes new files into the same directory.
         let out = stored.join("out");
         let before: BTreeSet<PathBuf> = files(&out).collect();
         let sql = shared::text(&samples.join("cluster.sql"));
+        let sql = sql.replace("'path' = '${out}',", "'path' = '${out}', 'sink.allow-output-rewind' = 'true',");
         let args = ["--from-savepoint", &savepoint, "-D", "backend=memory", "-D", "out=cluster/out"];
         let job = cluster.submit("again", &sql, &args);
         cluster.wait_state(&job, "FINISHED", PATIENCE);

@@ -83,6 +83,7 @@ const FAMILIES: &[OptionVariants] = &[
             "'compression' = 'gzip'",
             "'sink.rolling-policy.file-size' = '1 mb'",
             "'sink.rolling-policy.rollover-interval' = '1 min'",
+            "'sink.allow-output-rewind' = 'true'",
             "'csv.header' = 'true'",
             "'csv.field-delimiter' = ';'",
             "'tier' = 'cloud'",
