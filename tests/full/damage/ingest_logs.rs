@@ -19,7 +19,7 @@ const RECORD_HEAD_BYTES: usize = 80;
 
 pub enum Sender {
     Webhook(String),
-    Broker(MosquittoServer),
+    Broker(Box<MosquittoServer>),
 }
 
 impl Sender {
@@ -28,7 +28,7 @@ impl Sender {
     }
 
     pub fn broker() -> Sender {
-        Sender::Broker(MosquittoServer::start(MosquittoOptions::default()))
+        Sender::Broker(Box::new(MosquittoServer::start(MosquittoOptions::default())))
     }
 
     fn format_options(&self) -> String {

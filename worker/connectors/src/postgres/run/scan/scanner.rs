@@ -44,7 +44,7 @@ pub enum ScanEvent {
 /// The scan on the current connection.
 enum Scan {
     Bounded(BoundedScan),
-    Following(FollowingScan),
+    Following(Box<FollowingScan>),
     Snapshots(SnapshotScan),
 }
 
@@ -164,7 +164,7 @@ impl TableScanner {
             Some(interval_ms) if settings.is_snapshot => {
                 Scan::Snapshots(SnapshotScan::new(reader, declared, interval_ms)?)
             }
-            Some(_) => Scan::Following(FollowingScan::open(reader, declared, settings, position).await?),
+            Some(_) => Scan::Following(Box::new(FollowingScan::open(reader, declared, settings, position).await?)),
         })
     }
 }
