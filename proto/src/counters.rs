@@ -65,7 +65,7 @@ counters! {
     NullTimeRows, "null_time_rows", Rows, Loss, "Rows in no window, because their time was NULL.";
     BadRows, "bad_rows", Rows, Loss, "Rows that sources could not read.";
     FailedFields, "failed_fields", Count, Loss, "Fields that sources could not read, and that are NULL.";
-    DroppedRows, "dropped_rows", Rows, Loss, "Rows that sinks skipped, or that were deleted to free space.";
+    DroppedRows, "dropped_rows", Rows, Loss, "Rows that sinks skipped, that sources could not store, or that were deleted to free space.";
     LostRows, "lost_rows", Rows, Loss, "Rows that were deleted or damaged before they could be read, and missed Sparkplug messages and PLC readings.";
     LostBytes, "lost_bytes", Bytes, Loss, "Bytes of monitored files that were deleted before they were read, and of output files that were damaged before they were published.";
     DroppedFrames, "dropped_frames", Rows, Loss, "Frames of cameras that were dropped, because the job was too slow.";

@@ -4,12 +4,12 @@
 //! deployment has in it. The current total is that of the last checkpoint plus what the deployments have counted since.
 //!
 //! When a deployment ends, the rows after the checkpoint are read again, so its later counts are discarded. Only those
-//! that no replay repeats, such as missed polls of a Modbus device, go into the next checkpoint. Users see the highest total
+//! that no replay repeats, such as dropped frames of a camera, go into the next checkpoint. Users see the highest total
 //! so far, which does not fall while a replay catches up.
 
 use crate::meta::{CheckpointLosses, DeploymentLosses, ReportedLosses};
 use ef_proto::checkpoint::LossCounts;
-use ef_proto::connector::{SourceConnector, TableFormat, TelemetryFormat};
+use ef_proto::connector::{MqttAckMode, SourceConnector, TableFormat, TelemetryFormat};
 use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::Incarnation;
 use ef_proto::plan::OperatorKind;
@@ -59,10 +59,11 @@ impl CurrentLosses {
 fn is_repeated_by_replay(kind: &OperatorKind, counter: Counter) -> bool {
     let OperatorKind::Source(source) = kind else { return true };
 
-    // These sources find a gap in the input that they read again. The others learn of it once, when it occurs.
+    // These sources find a gap in the input or the ingest log that they read again. The others learn of it only once.
     let finds_gaps_again = match &source.connector {
         SourceConnector::Filesystem(_) | SourceConnector::Kafka(_) | SourceConnector::Bridge(_) => true,
-        SourceConnector::Described(spec) => spec.connector.name == "opcua",
+        SourceConnector::Mqtt(options) => options.ack == MqttAckMode::Log,
+        SourceConnector::Described(spec) => matches!(spec.connector.name.as_str(), "http" | "modbus" | "opcua"),
         _ => false,
     };
     let is_sparkplug =
@@ -70,6 +71,8 @@ fn is_repeated_by_replay(kind: &OperatorKind, counter: Counter) -> bool {
 
     match counter {
         Counter::ConnectionErrors | Counter::CommitFailures | Counter::DroppedFrames => false,
+        // These messages are of QoS 0, and did not reach the ingest log.
+        Counter::DroppedRows => !matches!(source.connector, SourceConnector::Mqtt(_)),
         Counter::LostRows => finds_gaps_again || is_sparkplug,
         Counter::LostBytes => finds_gaps_again,
         _ => true,

@@ -53,6 +53,8 @@ pub struct IntakeCursor {
     next: u64,
     is_restored: bool,
     lacks_restored_log: bool,
+    /// The log has lost its end. New records hide that from a later start, so a checkpoint must store the count soon.
+    has_unstored_gap: bool,
     /// The positions of the checkpoints in progress, and of the retained completed ones.
     snapshots: VecDeque<(Epoch, u64)>,
     floors: VecDeque<u64>,
@@ -109,6 +111,7 @@ impl IntakeCursor {
             reader: JournalReader::new(directory),
             is_restored: restored_next.is_some(),
             lacks_restored_log: own_position.is_none() && position.as_ref().is_some_and(|position| position.needs_log),
+            has_unstored_gap: beyond_end.is_some(),
             snapshots: VecDeque::new(),
             floors: VecDeque::new(),
             retained: context.retained.max(RETAINED),
@@ -201,8 +204,11 @@ impl IntakeCursor {
         }
     }
 
-    /// Whether the log is full, and further checkpoints would free space.
-    pub(super) fn wants_checkpoint(&self) -> bool {
+    /// Whether a gap must be stored, or the log is full and further checkpoints would free space.
+    pub(super) fn wants_checkpoint(&mut self) -> bool {
+        if std::mem::take(&mut self.has_unstored_gap) {
+            return true;
+        }
         self.snapshots.is_empty() && self.released < self.next && self.log.is_short.swap(false, Ordering::Relaxed)
     }
 }

@@ -7,7 +7,7 @@ use crate::disk_budget::{DiskBudget, DiskUse};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::journal::{self, DurableLog, JournalDirectory, JournalLimits, JournalReader, JournalWriteResult, LogDamage};
 use crate::sync::lock;
-use ef_proto::rpc::SubtaskStallKind;
+use ef_proto::rpc::{InputWarning, SubtaskStallKind};
 use serde::de::IgnoredAny;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -68,6 +68,7 @@ pub struct IntakeLog {
     directory: PathBuf,
     writer: Mutex<LogWriter>,
     durable: AtomicU64,
+    missed_input: AtomicU64,
     /// Changes only while the writer is locked.
     is_closed: AtomicBool,
     budget: DiskBudget,
@@ -105,6 +106,7 @@ impl IntakeLog {
             durable: journal.sync().unavailable(failed)?.into(),
             id: journal.id(),
             writer: Mutex::new(LogWriter { journal, counted: 0, failures: 0 }),
+            missed_input: 0.into(),
             is_closed: false.into(),
             status: IntakeStatus::default(),
             is_short: false.into(),
@@ -174,10 +176,26 @@ impl IntakeLog {
         }
 
         self.durable.store(writer.journal.durable(), Ordering::Release);
+        self.wake_task();
+        Ok(())
+    }
+
+    /// Reports rows that the thread has missed. The decoder counts them, in step with its position.
+    pub fn report_missed_input(&self, table: &str, rows: u64, cause: InputWarning) {
+        self.status.report_gap(table, 0, cause, self.now_ms());
+        self.missed_input.fetch_add(rows, Ordering::Relaxed);
+        self.wake_task();
+    }
+
+    /// The rows that the thread has missed since the log was opened.
+    pub fn sum_missed_input(&self) -> u64 {
+        self.missed_input.load(Ordering::Relaxed)
+    }
+
+    fn wake_task(&self) {
         if let Some(waker) = self.task_waker.get() {
             waker.wake_by_ref();
         }
-        Ok(())
     }
 
     /// The intact durable records from number `first` on. Use it before the source is polled, as checkpoints delete

@@ -12,6 +12,6 @@ mod status;
 mod thread;
 
 pub use cursor::{IntakeCursor, decode_position};
-pub use log::{AppendError, IntakeLog};
+pub use log::{AppendError, IntakeLog, WrittenRecord};
 pub use source::{IdleSubtask, IntakeDecoder, IntakeSource};
 pub use thread::IntakeThread;

@@ -3,6 +3,7 @@
 //! When the job is stopped, the log is closed and read to its end, so a savepoint needs nothing from this worker's disk.
 
 use super::cursor::IntakeCursor;
+use super::log::IntakeLog;
 use super::thread::IntakeThread;
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;
@@ -25,6 +26,9 @@ pub trait IntakeDecoder: Send {
 
     /// Decodes about `rows_max` rows at most, and advances the cursor past their records.
     fn decode_batch(&mut self, cursor: &mut IntakeCursor, rows_max: usize) -> Result<SourceBatch>;
+
+    /// Counts the rows of [`IntakeLog::report_missed_input`]. Called at the end of each poll.
+    fn count_missed_input(&mut self, _log: &IntakeLog) {}
 
     /// Whether the record at the cursor is partly decoded, so that there is no position.
     fn is_inside_record(&self) -> bool {
@@ -80,8 +84,10 @@ impl<Decoder: IntakeDecoder> Source for IntakeSource<Decoder> {
         }
 
         let has_ended = self.thread.has_ended()?;
-        if self.cursor.has_record() {
-            return self.decoder.decode_batch(&mut self.cursor, self.rows_max).map(PollResult::Batch);
+        let batch = self.cursor.has_record().then(|| self.decoder.decode_batch(&mut self.cursor, self.rows_max));
+        self.decoder.count_missed_input(self.cursor.log());
+        if let Some(batch) = batch {
+            return batch.map(PollResult::Batch);
         }
         if has_ended && self.is_bounded() {
             self.next_event = Some(PollResult::End);

@@ -49,9 +49,15 @@ impl IntakeStatus {
         fits
     }
 
-    /// Counts readings that will never become rows, and reports and logs the cause. A gap of unknown size counts as 1.
-    pub fn report_gap(&self, table: &str, lost_rows: u64, cause: InputWarning, now_ms: i64) {
+    /// Counts readings that will never become rows. Only the task may, and a replay from its last position must count
+    /// them again.
+    pub fn count_lost_rows(&self, lost_rows: u64) {
         self.lost_rows.fetch_add(lost_rows, Ordering::Relaxed);
+    }
+
+    /// Counts lost rows, and reports and logs the cause. A gap of unknown size counts as 1.
+    pub fn report_gap(&self, table: &str, lost_rows: u64, cause: InputWarning, now_ms: i64) {
+        self.count_lost_rows(lost_rows);
         if self.report_warning(cause.clone(), now_ms) {
             tracing::warn!("table \"{table}\": {}, {}. {}", cause.subject, cause.detail, cause.remedy);
         }

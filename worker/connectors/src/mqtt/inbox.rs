@@ -85,6 +85,11 @@ impl AckTracker {
         self.next
     }
 
+    /// Takes the next number for a record that needs no acknowledgement.
+    pub fn reserve_record(&mut self) {
+        self.next += 1;
+    }
+
     pub fn outstanding(&self) -> &UnreleasedPacketIds {
         &self.outstanding
     }

@@ -247,9 +247,9 @@ struct Connection {
     published: (u64, usize),
     /// Bytes to allocate for the next chunk of messages, based on the size of the last.
     capacity: usize,
-    /// Number of received QoS 0 messages that are not yet handed to the log writer.
+    /// Number of QoS 0 messages and gaps, which the broker does not repeat, that are not yet handed to the log writer.
     qos0: u64,
-    /// Number of QoS 0 messages that the log writer is writing.
+    /// Number of those that the log writer is writing.
     writing_qos0: u64,
     /// Remaining bytes of an oversized message, which are discarded as they arrive.
     skip: usize,
@@ -586,13 +586,13 @@ impl Connection {
                 let lost = std::mem::take(&mut self.qos0) + std::mem::take(&mut self.writing_qos0);
                 if lost > 0 {
                     tracing::error!(
-                        "{}: {lost} messages of QoS 0 are lost, because they could not be written to the \
+                        "{}: {lost} messages are lost, because they could not be written to the \
                          ingest log",
                         self.name
                     );
                 }
 
-                self.shared.lost.fetch_add(lost, Ordering::Relaxed);
+                self.shared.dropped.fetch_add(lost, Ordering::Relaxed);
                 self.chunk = IngestChunk::new(next, 0);
                 self.published = (next, CHUNK_HEAD);
 

@@ -92,7 +92,7 @@ impl RecentDeliveries {
                 self.allocation = if record.has_counted_id { IdAllocation::Counted } else { IdAllocation::Unknown };
             }
             IngestRecordKind::SessionLost => *self = RecentDeliveries::default(),
-            IngestRecordKind::Message | IngestRecordKind::Released => {}
+            IngestRecordKind::Message | IngestRecordKind::Released | IngestRecordKind::Gap(_) => {}
         }
     }
 

@@ -88,8 +88,8 @@ pub struct SharedSlotState {
     pub forgotten: AtomicFlag,
     /// Number of failed and lost connections.
     pub link_errors: AtomicU64,
-    /// Messages that will never be read. A gap of unknown size counts as 1.
-    pub lost: AtomicU64,
+    /// Messages that were received, could not be written to the log, and are not sent again.
+    pub dropped: AtomicU64,
     /// Messages that the broker has sent again, and that were recognised by their packet ids.
     pub repeats: AtomicU64,
     pub status: Mutex<SessionStatus>,
@@ -108,15 +108,6 @@ pub struct SessionStatus {
     pub filters: Vec<String>,
     /// The session's expiry in seconds, if the broker has shortened it.
     pub shortened_expiry_s: Option<u32>,
-    /// The latest loss of messages at the broker, and when it was noticed.
-    pub gap: Option<(BrokerGap, i64)>,
-}
-
-/// Why messages that the broker had accepted are missing.
-#[derive(Clone, Copy, Debug)]
-pub enum BrokerGap {
-    SessionLost,
-    QueueFull,
 }
 
 /// Connects a session with the jobs that share it. Each of them has a [`SharedSlotState`] of its own.

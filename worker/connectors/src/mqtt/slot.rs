@@ -8,7 +8,7 @@ use super::inbox::AckTracker;
 use super::ingest::{IngestAckMode, MqttIngest, MqttSubscription, SharedClock};
 use super::link::MqttDialler;
 use super::log::IngestLog;
-use super::log::record::{self, UnreleasedPacketIds};
+use super::log::record::{self, BrokerGap, UnreleasedPacketIds};
 use super::options::{KEYS_PART, has_default_expiry};
 use super::orphan;
 use super::position::{RestoredMqttState, SlotPosition};
@@ -31,7 +31,6 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Default session expiry for a job that cannot be resumed: long enough to survive a lost connection, but short,
 /// because an abandoned session keeps getting its share of a shared subscription's messages.
@@ -57,6 +56,10 @@ pub struct MqttSessionSlot {
     pub(super) reader: Option<JournalReader>,
     /// Describes the last damage of the log that has cost messages.
     pub(super) damage_warning: Option<InputWarning>,
+    /// The latest loss of messages at the broker, and when it was noticed.
+    pub(super) broker_gap: Option<(BrokerGap, i64)>,
+    /// Messages after the restored position that will never be read. A gap of unknown size counts as 1.
+    pub(super) lost: u64,
     /// The number of the next log record to read.
     pub(super) next: u64,
     /// The first log record whose row is emitted. Earlier ones are replayed only for their deduplication keys.
@@ -106,12 +109,18 @@ impl MqttSessionSlot {
             None => session(options, place, restored, number, directory.as_deref())?,
         };
 
+        let mut lost_at_start = 0;
         if CLUSTER
             && number == 0
             && let Some(directory) = &directory
-            && let Some(member) = sharing::open_membership(directory, options, place, old, clock)?
         {
-            return Ok(Self::open_shared(member, lane, options));
+            let choice = sharing::choose_session(directory, options, place, old, clock)?;
+            lost_at_start = choice.has_gap.into();
+            if let Some(member) = choice.member {
+                let mut slot = Self::open_shared(member, lane, options);
+                slot.count_gap(lost_at_start);
+                return Ok(slot);
+            }
         }
         if options.is_pooled {
             tracing::warn!("mqtt client `{client_id}`: 'session.pooled' does not apply; the job has its own session");
@@ -140,7 +149,6 @@ impl MqttSessionSlot {
         let mut log = None;
         let mut reader = None;
         let mut kept_in = None;
-        let mut lost_at_start = 0;
         let mut keep = position;
         let mut start = AckTracker::new(position, old.map(SlotPosition::outstanding).unwrap_or_default());
         let recent = RecentDeliveries::decode(old.map_or(&[], |old| &old.deliveries), position);
@@ -152,7 +160,7 @@ impl MqttSessionSlot {
         if let Some(directory) = directory {
             let OpenedLog { log: opened, earlier_generations, divergence, lost } =
                 open_log(&name, &directory, options, place, old)?;
-            lost_at_start = lost;
+            lost_at_start = lost.max(lost_at_start);
             let journal = &opened.journal;
             generations =
                 generations::begin(&directory, earlier_generations, journal.first_record()..journal.next_record());
@@ -180,9 +188,8 @@ impl MqttSessionSlot {
         let log = log.map(|log| (log, place.disk_budget.clone()));
         let ingest =
             MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.stall_reasons)?;
-        ingest.shared.lost.fetch_add(lost_at_start, Ordering::Relaxed);
 
-        Ok(MqttSessionSlot {
+        let mut slot = MqttSessionSlot {
             number,
             name,
             lane,
@@ -193,6 +200,8 @@ impl MqttSessionSlot {
             _orphan: orphan,
             reader,
             damage_warning: None,
+            broker_gap: None,
+            lost: 0,
             next,
             emit_from,
             keep,
@@ -209,7 +218,17 @@ impl MqttSessionSlot {
             snapshots: VecDeque::new(),
             floors: VecDeque::new(),
             member: None,
-        })
+        };
+        slot.count_gap(lost_at_start);
+        Ok(slot)
+    }
+
+    /// Counts missing messages, and requests a checkpoint: without an intact log, a restart would not find the gap again.
+    pub fn count_gap(&mut self, lost: u64) {
+        self.lost += lost;
+        if lost > 0 {
+            self.ingest.shared.needs_checkpoint.set(true);
+        }
     }
 
     /// Notes that a checkpoint which has read the messages before `position` has completed.
@@ -287,7 +306,7 @@ impl MqttSessionSlot {
 
         let mut warning = damage.to_warning("the ingest log");
         if damage.to > position {
-            self.ingest.shared.lost.fetch_add(damage.to - position, Ordering::Relaxed);
+            self.lost += damage.to - position;
             self.damage_warning = Some(warning.clone());
         } else {
             warning.detail.push_str("; they had been read, so only their deduplication keys are missing");
@@ -419,7 +438,9 @@ fn open_log(
         None
     };
 
-    let lost = if gap.is_some() { log.journal.first_record().saturating_sub(next).max(1) } else { 0 };
+    // An earlier start has accepted the gap before this log, but no checkpoint has stored its count.
+    let has_gap = gap.is_some() || (is_successor && old.unread != Some(0));
+    let lost = if has_gap { log.journal.first_record().saturating_sub(next).max(1) } else { 0 };
     let log = OpenedLog { log, earlier_generations, divergence, lost };
     match (gap, options.on_gap) {
         (None, _) => Ok(log),

@@ -268,7 +268,10 @@ impl MqttSourceReader {
 
                 let number = slot.next;
                 let emit = slot.next >= slot.emit_from;
-                if record.kind == IngestRecordKind::Message && !slot.is_for_other_job(&record) {
+                if let (IngestRecordKind::Gap(gap), true) = (record.kind, emit) {
+                    slot.count_gap(1);
+                    slot.broker_gap = Some((gap, record.received_ms));
+                } else if record.kind == IngestRecordKind::Message && !slot.is_for_other_job(&record) {
                     if record.qos < self.required_qos {
                         self.low_qos = Some((record.qos, record.received_ms));
                     }
@@ -591,7 +594,8 @@ impl Source for MqttSourceReader {
         to.set(Counter::ConnectionErrors, shared().map(|of| of.link_errors.load(Ordering::Relaxed)).sum());
         let repeats: u64 = shared().map(|of| of.repeats.load(Ordering::Relaxed)).sum();
         to.set(Counter::Duplicates, self.duplicates + repeats);
-        let lost: u64 = shared().map(|of| of.lost.load(Ordering::Relaxed)).sum();
+        to.set(Counter::DroppedRows, shared().map(|of| of.dropped.load(Ordering::Relaxed)).sum());
+        let lost: u64 = self.slots.iter().map(|slot| slot.lost).sum();
         to.set(Counter::LostRows, lost + self.decoder.format.count_lost_messages());
     }
 
@@ -604,11 +608,10 @@ impl Source for MqttSourceReader {
         let mut found = self.decoder.format.list_warnings();
 
         for slot in &self.slots {
-            let status = lock(&slot.session_state().status);
-            if let Some((gap, _)) = status.gap.filter(|(_, ms)| warnings::is_recent(*ms, now_ms)) {
+            if let Some((gap, _)) = slot.broker_gap.filter(|(_, ms)| warnings::is_recent(*ms, now_ms)) {
                 found.push(warnings::describe_gap(gap));
             }
-            if let Some(seconds) = status.shortened_expiry_s {
+            if let Some(seconds) = lock(&slot.session_state().status).shortened_expiry_s {
                 found.push(warnings::describe_shortened_session(seconds));
             }
         }

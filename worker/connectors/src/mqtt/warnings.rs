@@ -1,7 +1,7 @@
 //! The warnings of an MQTT source for `efctl why`: lost messages, and guarantees that are weaker than declared.
 
 use super::backlog::DEFAULT_QUEUE_LIMIT;
-use super::shared::BrokerGap;
+use super::log::record::BrokerGap;
 use ef_proto::rpc::InputWarning;
 use std::path::Path;
 

@@ -1,25 +1,30 @@
 //! Turns logged readings into rows. A column gets its value from one response of that reading, or it is NULL.
 
+use super::missed::MissedReadings;
 use super::record::{PollRecord, UnitReading};
 use super::values::{build_array, decode_text};
 use crate::SourceBatch;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::metadata::{self, DecoderColumn};
-use crate::intake::{IntakeCursor, IntakeDecoder};
+use crate::intake::{IntakeCursor, IntakeDecoder, IntakeLog};
 use crate::modbus::column::{RegisterColumn, ValueEncoding};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::num::NonZeroU64;
 
 /// A batch ends after this many bytes of records, or this many cells.
 const BATCH_SIZE_MAX: usize = 256 << 10;
 
-/// The field that a Modbus source adds to its position, to measure the gap after a restart on any worker.
+/// The fields that a Modbus source adds to its position, to measure the gap after a restart on any worker.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct PollPosition {
     pub next_poll_ms: Option<i64>,
+    /// Missed readings that are counted, and that a restored source finds again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    counted_ahead: Option<NonZeroU64>,
 }
 
 /// The decoder of a Modbus table's log.
@@ -30,7 +35,8 @@ pub struct ReadingDecoder {
     selected: Vec<usize>,
     /// Each METADATA column's position, key and values.
     metadata: Vec<(usize, String, DecoderColumn)>,
-    position: PollPosition,
+    next_poll_ms: Option<i64>,
+    missed: MissedReadings,
     /// The first failure in a selected column, until a batch has reported it.
     first_failure: Option<String>,
     has_failed: bool,
@@ -44,7 +50,13 @@ struct CellLocation {
 }
 
 impl ReadingDecoder {
-    pub fn new(source: &plan::Source, columns: Vec<RegisterColumn>, position: PollPosition) -> Result<ReadingDecoder> {
+    /// `first_own_record`: the end of the log before this run's first poll.
+    pub fn new(
+        source: &plan::Source,
+        columns: Vec<RegisterColumn>,
+        position: PollPosition,
+        first_own_record: u64,
+    ) -> Result<ReadingDecoder> {
         let (decoded, metadata) = source.decoded_and_metadata();
         let selected: Option<Vec<usize>> = decoded
             .fields
@@ -60,7 +72,8 @@ impl ReadingDecoder {
                 .into_iter()
                 .map(|(index, field, key)| Ok((index, key, DecoderColumn::new(&field)?)))
                 .collect::<Result<_>>()?,
-            position,
+            next_poll_ms: position.next_poll_ms,
+            missed: MissedReadings::new(first_own_record, position.counted_ahead.map_or(0, NonZeroU64::get)),
             first_failure: None,
             has_failed: false,
         })
@@ -86,7 +99,7 @@ impl ReadingDecoder {
             }
             self.push_metadata(reading, row_status.as_deref().unwrap_or("ok"));
         }
-        self.position.next_poll_ms = Some(record.next_poll_ms);
+        self.next_poll_ms = Some(record.next_poll_ms);
     }
 
     fn push_metadata(&mut self, reading: &UnitReading<'_>, status: &str) {
@@ -116,7 +129,11 @@ impl IntakeDecoder for ReadingDecoder {
     type State = PollPosition;
 
     fn state(&self) -> PollPosition {
-        self.position
+        PollPosition { next_poll_ms: self.next_poll_ms, counted_ahead: NonZeroU64::new(self.missed.count_ahead()) }
+    }
+
+    fn count_missed_input(&mut self, log: &IntakeLog) {
+        log.status.count_lost_rows(self.missed.take_uncounted(log.sum_missed_input()));
     }
 
     fn decode_batch(&mut self, cursor: &mut IntakeCursor, rows_max: usize) -> Result<SourceBatch> {
@@ -125,7 +142,9 @@ impl IntakeDecoder for ReadingDecoder {
         let mut bytes: usize = 0;
         while rows < rows_max && bytes.max(rows * self.columns.len()) < BATCH_SIZE_MAX {
             let Some(record) = cursor.read_record()? else { break };
-            rows += PollRecord::parse(&record).ok_or_else(|| cursor.report_damage())?.readings.len();
+            let poll = PollRecord::parse(&record).ok_or_else(|| cursor.report_damage())?;
+            self.missed.add_record(cursor.record_number(), poll.missed);
+            rows += poll.readings.len();
             bytes += record.len();
             records.push(record);
             cursor.advance();

@@ -6,6 +6,7 @@
 mod connection;
 mod decoder;
 mod link;
+mod missed;
 mod open;
 mod poller;
 mod pool;

@@ -29,7 +29,7 @@ pub fn open_source(
     let cursor = IntakeCursor::open("readings", options.log_bytes, context, restored, clock)?;
     let position: PollPosition = decode_position(restored)?.unwrap_or_default();
     let missed_poll_ms = find_missed_poll_ms(&cursor, position)?;
-    let decoder = ReadingDecoder::new(source, options.columns.clone(), position)?;
+    let decoder = ReadingDecoder::new(source, options.columns.clone(), position, cursor.log().durable())?;
 
     let runtime = pool::share_runtime()?;
     let (sender, receiver) = mpsc::channel(QUEUED_RECORDS_MAX);

@@ -85,6 +85,7 @@ impl UnitPoller {
         while units.len() > 0 {
             // Until its last part is stored, this poll is the one that a restart misses.
             let mut record = EncodedRecord::new(poll_ms, &self.options.requests);
+            record.missed = self.reporter.take_missed_readings();
             let deadline_ms = self.elapsed_ms() + RECORD_AGE_MS_MAX;
             for unit in units.by_ref() {
                 self.poll_unit(unit, &mut record).await;

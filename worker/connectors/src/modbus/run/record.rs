@@ -8,11 +8,14 @@
 //! outcome  0 u8, then a u16 per address (0 or 1 for a bit) | 1 u8, then the exception code u8
 //!          | 2 timeout | 3 unreachable | 4 invalid response | 5 offline
 //! ```
+//!
+//! A record that follows a gap has version 2, and ends with the number of missed readings u64.
 
 use crate::modbus::address::{AddressRange, RegisterKind};
 use std::borrow::Cow;
 
 const VERSION: u8 = 1;
+const VERSION_AFTER_GAP: u8 = 2;
 const NEXT_POLL_BYTES: std::ops::Range<usize> = 1..9;
 
 /// Why a request has returned no values.
@@ -55,6 +58,8 @@ impl ReadFailure {
 pub struct EncodedRecord {
     pub bytes: Vec<u8>,
     pub readings: u64,
+    /// The readings that were missed since the previous record.
+    pub missed: u64,
     /// Whether any unit has responded to the poll. None unless this is the poll's last part.
     pub has_response: Option<bool>,
 }
@@ -69,11 +74,19 @@ impl EncodedRecord {
             bytes.extend(range.start.to_be_bytes());
             bytes.extend(range.count.to_be_bytes());
         }
-        EncodedRecord { bytes, readings: 0, has_response: None }
+        EncodedRecord { bytes, readings: 0, missed: 0, has_response: None }
     }
 
     pub fn set_next_poll(&mut self, next_poll_ms: i64) {
         self.bytes[NEXT_POLL_BYTES].copy_from_slice(&next_poll_ms.to_be_bytes());
+    }
+
+    /// The bytes for the log.
+    pub fn seal(&self) -> Cow<'_, [u8]> {
+        if self.missed == 0 {
+            return Cow::Borrowed(&self.bytes);
+        }
+        [&[VERSION_AFTER_GAP][..], &self.bytes[1..], &self.missed.to_be_bytes()[..]].concat().into()
     }
 
     pub fn push_reading(&mut self, unit: u8, time_ms: i64, outcomes: &[Result<Vec<u16>, ReadFailure>]) {
@@ -101,6 +114,7 @@ impl EncodedRecord {
 #[derive(Debug, PartialEq, Eq)]
 pub struct PollRecord<'a> {
     pub next_poll_ms: i64,
+    pub missed: u64,
     pub ranges: Vec<AddressRange>,
     pub readings: Vec<UnitReading<'a>>,
 }
@@ -117,7 +131,15 @@ pub struct UnitReading<'a> {
 impl PollRecord<'_> {
     /// None: the record is damaged, or has another version.
     pub fn parse(bytes: &[u8]) -> Option<PollRecord<'_>> {
-        let mut rest = bytes.strip_prefix(&[VERSION])?;
+        let (mut rest, missed) = match bytes.split_first()? {
+            (&VERSION, rest) => (rest, 0),
+            (&VERSION_AFTER_GAP, rest) => {
+                let (rest, missed) = rest.split_last_chunk::<8>()?;
+                (rest, u64::from_be_bytes(*missed))
+            }
+            _ => return None,
+        };
+
         let next_poll_ms = i64::from_be_bytes(take_bytes(&mut rest)?);
         let range_count = u16::from_be_bytes(take_bytes(&mut rest)?);
         let ranges: Vec<AddressRange> = (0..range_count).map(|_| take_range(&mut rest)).collect::<Option<_>>()?;
@@ -128,7 +150,7 @@ impl PollRecord<'_> {
             let outcomes = ranges.iter().map(|range| take_outcome(&mut rest, range.count)).collect::<Option<_>>()?;
             readings.push(UnitReading { unit, time_ms, outcomes });
         }
-        Some(PollRecord { next_poll_ms, ranges, readings })
+        Some(PollRecord { next_poll_ms, missed, ranges, readings })
     }
 }
 
@@ -178,14 +200,20 @@ mod tests {
         record.push_reading(9, 5, &[Err(Exception(2)), Ok(vec![0x1234, 0xabcd]), Err(Timeout)]);
         record.push_reading(10, 6, &[Err(Unreachable), Err(InvalidResponse), Err(Offline)]);
         record.set_next_poll(1_000);
-        assert_eq!(record.bytes, VERSION_1);
+        assert_eq!(&*record.seal(), VERSION_1);
 
         let values: &[u8] = b"\x12\x34\xab\xcd";
         let readings = vec![
             UnitReading { unit: 9, time_ms: 5, outcomes: vec![Err(Exception(2)), Ok(values), Err(Timeout)] },
             UnitReading { unit: 10, time_ms: 6, outcomes: vec![Err(Unreachable), Err(InvalidResponse), Err(Offline)] },
         ];
-        assert_eq!(PollRecord::parse(VERSION_1), Some(PollRecord { next_poll_ms: 1_000, ranges, readings }));
+        let expected = PollRecord { next_poll_ms: 1_000, missed: 0, ranges, readings };
+        assert_eq!(PollRecord::parse(VERSION_1).as_ref(), Some(&expected));
+
+        record.missed = 258;
+        let after_gap = record.seal();
+        assert!(after_gap.starts_with(b"\x02") && after_gap.ends_with(b"\0\0\0\0\0\0\x01\x02"));
+        assert_eq!(PollRecord::parse(&after_gap), Some(PollRecord { missed: 258, ..expected }));
     }
 
     #[test]
@@ -193,7 +221,7 @@ mod tests {
         assert_eq!(PollRecord::parse(&VERSION_1[..VERSION_1.len() - 1]), None);
 
         let mut newer = VERSION_1.to_vec();
-        newer[0] += 1;
+        newer[0] = VERSION_AFTER_GAP + 1;
         assert_eq!(PollRecord::parse(&newer), None);
     }
 }

@@ -26,6 +26,8 @@ pub struct PollReporter {
     failures: BTreeMap<ReadFailure, FailedReads>,
     has_response: bool,
     disconnection: Option<String>,
+    /// The readings that were missed since the last record was begun.
+    missed: u64,
 }
 
 #[derive(Default)]
@@ -45,6 +47,7 @@ impl PollReporter {
             failures: BTreeMap::new(),
             has_response: false,
             disconnection: None,
+            missed: 0,
         }
     }
 
@@ -89,7 +92,7 @@ impl PollReporter {
         has_response
     }
 
-    pub fn report_skipped_polls(&self, polls: u64) {
+    pub fn report_skipped_polls(&mut self, polls: u64) {
         if polls > 0 {
             let warning = InputWarning {
                 subject: "polls were skipped".into(),
@@ -101,7 +104,7 @@ impl PollReporter {
         }
     }
 
-    pub fn report_downtime(&self, missed_poll_ms: i64) {
+    pub fn report_downtime(&mut self, missed_poll_ms: i64) {
         let now_ms = self.log.now_ms();
         let polls = u64::try_from(now_ms - missed_poll_ms).unwrap_or(0) / self.options.interval_ms;
 
@@ -117,8 +120,15 @@ impl PollReporter {
         }
     }
 
-    fn report_lost_polls(&self, polls: u64, cause: InputWarning) {
-        self.log.status.report_gap(&self.table, polls * self.options.units.len() as u64, cause, self.log.now_ms());
+    /// Returns the missed readings that the next record must store.
+    pub fn take_missed_readings(&mut self) -> u64 {
+        std::mem::take(&mut self.missed)
+    }
+
+    fn report_lost_polls(&mut self, polls: u64, cause: InputWarning) {
+        let readings = polls * self.options.units.len() as u64;
+        self.missed += readings;
+        self.log.report_missed_input(&self.table, readings, cause);
     }
 
     fn report_stall(&self, disconnection: Option<String>) {

@@ -2,7 +2,7 @@
 
 use super::record::EncodedRecord;
 use crate::SubtaskContext;
-use crate::intake::{AppendError, IntakeLog};
+use crate::intake::{AppendError, IntakeLog, WrittenRecord};
 use crate::metrics::StallReporter;
 use ef_proto::rpc::InputWarning;
 use std::sync::Arc;
@@ -13,22 +13,27 @@ pub struct RecordStore {
     table: String,
     log: Arc<IntakeLog>,
     stalls: StallReporter,
+    /// The missed readings of the records that were not stored, and their own. The next record has them.
+    unstored: u64,
 }
 
 impl RecordStore {
     pub fn new(context: &SubtaskContext, log: Arc<IntakeLog>) -> RecordStore {
-        RecordStore { table: context.table.clone(), log, stalls: context.stall_reasons.reporter() }
+        RecordStore { table: context.table.clone(), log, stalls: context.stall_reasons.reporter(), unstored: 0 }
     }
 
     /// Stores records until the queue or the log is closed. The records that have queued up share one sync.
-    pub async fn run(self, mut queue: Receiver<EncodedRecord>) {
+    pub async fn run(mut self, mut queue: Receiver<EncodedRecord>) {
         let capacity = queue.max_capacity();
         let mut records = Vec::new();
 
         while queue.recv_many(&mut records, capacity).await > 0 {
-            let writes: Vec<_> = records.iter().map(|record| self.log.write(&record.bytes)).collect();
+            let writes: Vec<_> = records.iter_mut().map(|record| self.write_record(record)).collect();
             for (record, write) in records.drain(..).zip(writes) {
-                match write.and_then(|written| self.log.sync(written)) {
+                let stored = write.and_then(|written| {
+                    self.log.sync(written).inspect_err(|_| self.unstored += record.missed + record.readings)
+                });
+                match stored {
                     Ok(()) => self.stalls.clear(),
                     // The next run counts these readings as missing.
                     Err(AppendError::Closed) => return,
@@ -46,6 +51,11 @@ impl RecordStore {
         }
     }
 
+    fn write_record(&mut self, record: &mut EncodedRecord) -> Result<WrittenRecord, AppendError> {
+        record.missed += std::mem::take(&mut self.unstored);
+        self.log.write(&record.seal()).inspect_err(|_| self.unstored = record.missed + record.readings)
+    }
+
     fn report_loss(&self, error: &AppendError, readings: u64) {
         if let Some(kind) = error.stall_kind() {
             self.stalls.report_stall(kind, error.to_string());
@@ -57,6 +67,6 @@ impl RecordStore {
             remedy: "Completed checkpoints free the log. Check them, the disk and 'ingest.log.max-size'.".into(),
             is_urgent: true,
         };
-        self.log.status.report_gap(&self.table, readings, cause, self.log.now_ms());
+        self.log.report_missed_input(&self.table, readings, cause);
     }
 }

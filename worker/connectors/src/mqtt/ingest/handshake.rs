@@ -4,8 +4,8 @@ use super::{Connection, GOODBYE, IngestAckMode, MqttSubscription, UNSUBSCRIBE_ID
 use crate::mqtt::backlog::SessionBacklog;
 use crate::mqtt::inbox::Event;
 use crate::mqtt::link::{BrokerLink, MqttConnectionError, read_some};
+use crate::mqtt::log::record::BrokerGap;
 use crate::mqtt::packet::{self, ConnAck};
-use crate::mqtt::shared::BrokerGap;
 use crate::sync::lock;
 use bytes::BytesMut;
 use ef_proto::connector::MqttVersion;

@@ -2,10 +2,8 @@
 
 use super::Connection;
 use crate::mqtt::link::{BrokerLink, MqttConnectionError};
-use crate::mqtt::shared::BrokerGap;
+use crate::mqtt::log::record::{BrokerGap, IngestRecord, IngestRecordKind};
 use crate::mqtt::warnings::describe_gap;
-use crate::sync::lock;
-use std::sync::atomic::Ordering;
 
 impl Connection {
     /// Waits until all earlier pings are answered, because responses have no id.
@@ -36,12 +34,13 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) fn report_gap(&self, gap: BrokerGap, now_ms: i64) {
+    /// The task counts the gap when it reads the record.
+    pub(super) fn report_gap(&mut self, gap: BrokerGap, now_ms: i64) {
         let warning = describe_gap(gap);
         tracing::warn!("{}: {}, {}", self.name, warning.subject, warning.detail);
-        lock(&self.shared.status).gap = Some((gap, now_ms));
-        self.shared.lost.fetch_add(1, Ordering::Relaxed);
-        // The count must survive a crash, after which the broker would show no sign of the gap.
-        self.request_checkpoint();
+
+        self.inbox.reserve_record();
+        self.append(&IngestRecord::change(IngestRecordKind::Gap(gap), 0, now_ms));
+        self.qos0 += 1;
     }
 }

@@ -221,7 +221,7 @@ impl Connection {
         }
     }
 
-    fn append(&mut self, record: &IngestRecord) {
+    pub(super) fn append(&mut self, record: &IngestRecord) {
         if self.chunk.is_empty() {
             self.chunk = IngestChunk::new(self.chunk.first(), self.capacity);
         }

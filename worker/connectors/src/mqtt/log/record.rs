@@ -1,7 +1,7 @@
 //! The encoding of the ingest log's records within its chunks. No I/O.
 //!
-//! A record is a message with everything that a row can contain, or a change of the QoS 2 packet ids. A chunk's
-//! checksum was verified as a whole, so its records are not checked again.
+//! A record is a message with everything that a row can contain, a change of the QoS 2 packet ids, or a gap. A
+//! chunk's checksum was verified as a whole, so its records are not checked again.
 
 use crate::journal::{CHUNK_HEAD, ChunkHeader, seal_filled};
 use std::collections::BTreeMap;
@@ -10,6 +10,9 @@ const RETAIN: u8 = 4;
 const DUP: u8 = 8;
 const CUT: u8 = 16;
 const COUNTED_ID: u8 = 32;
+/// A gap is stored as the release of id 0, which no packet has, with one of these flags. So earlier releases skip it.
+const GAP_OF_SESSION: u8 = 64;
+const GAP_OF_QUEUE: u8 = 128;
 
 /// The MQTT QoS 2 packet ids that were received and still await their PUBREL, each with the [`fingerprint`] of its
 /// message; 0: not known.
@@ -24,7 +27,7 @@ pub fn fingerprint(topic: &[u8], payload: &[u8]) -> u32 {
     hasher.finalize().max(1)
 }
 
-/// Whether a record in an MQTT source's on-disk log is a message or a change of the QoS 2 packet ids.
+/// Whether a record in an MQTT source's on-disk log is a message, a change of the QoS 2 packet ids, or a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IngestRecordKind {
     Message,
@@ -32,6 +35,15 @@ pub enum IngestRecordKind {
     Released,
     /// The broker has lost the session, and with it all packet ids.
     SessionLost,
+    /// Messages are missing here. The broker shows that only once, and the record lets a replay count it again.
+    Gap(BrokerGap),
+}
+
+/// Why messages that the broker had accepted are missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BrokerGap {
+    SessionLost,
+    QueueFull,
 }
 
 /// One record in an MQTT source's on-disk log, usually a received message. It borrows its bytes.
@@ -82,7 +94,7 @@ impl IngestRecord<'_> {
             IngestRecordKind::Message if self.qos == 2 => {
                 outstanding.insert(self.pkid, fingerprint(self.topic, self.payload));
             }
-            IngestRecordKind::Message => {}
+            IngestRecordKind::Message | IngestRecordKind::Gap(_) => {}
             IngestRecordKind::Released => {
                 outstanding.remove(&self.pkid);
             }
@@ -109,14 +121,16 @@ impl IngestChunk {
     /// Appends a record, and returns its sequence number.
     #[inline]
     pub fn push(&mut self, record: &IngestRecord) -> u64 {
-        let kind = match record.kind {
-            IngestRecordKind::Message => 0u8,
-            IngestRecordKind::Released => 1,
-            IngestRecordKind::SessionLost => 2,
+        let (kind, gap_flag) = match record.kind {
+            IngestRecordKind::Message => (0u8, 0),
+            IngestRecordKind::Released => (1, 0),
+            IngestRecordKind::Gap(BrokerGap::SessionLost) => (1, GAP_OF_SESSION),
+            IngestRecordKind::Gap(BrokerGap::QueueFull) => (1, GAP_OF_QUEUE),
+            IngestRecordKind::SessionLost => (2, 0),
         };
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         let flags = record.qos | flag(record.retain, RETAIN) | flag(record.dup, DUP) | flag(record.cut, CUT);
-        let flags = flags | flag(record.has_counted_id, COUNTED_ID);
+        let flags = flags | flag(record.has_counted_id, COUNTED_ID) | gap_flag;
         let length = 18 + record.topic.len() + record.properties.len() + record.payload.len();
         let out = &mut self.bytes;
         out.reserve(4 + length);
@@ -176,6 +190,8 @@ pub fn record(chunk: &[u8], at: usize) -> Option<(IngestRecord<'_>, usize)> {
     let (head, rest) = body.split_at_checked(18)?;
     let kind = match head[0] {
         0 => IngestRecordKind::Message,
+        1 if head[1] == GAP_OF_SESSION => IngestRecordKind::Gap(BrokerGap::SessionLost),
+        1 if head[1] == GAP_OF_QUEUE => IngestRecordKind::Gap(BrokerGap::QueueFull),
         1 => IngestRecordKind::Released,
         2 => IngestRecordKind::SessionLost,
         _ => return None,
@@ -217,6 +233,20 @@ mod tests {
             topic: b"a/b",
             properties: b"\x02\0\0\0\x09",
             payload,
+        }
+    }
+
+    #[test]
+    fn gap_is_stored_as_a_release_that_changes_nothing() {
+        for gap in [BrokerGap::SessionLost, BrokerGap::QueueFull] {
+            let written = IngestRecord::change(IngestRecordKind::Gap(gap), 0, 3);
+            let mut chunk = IngestChunk::new(0, 0);
+            chunk.push(&written);
+            let mut bytes = chunk.seal();
+            assert_eq!(record(&bytes, CHUNK_HEAD).unwrap().0, written);
+
+            bytes[CHUNK_HEAD + 5] &= !(GAP_OF_SESSION | GAP_OF_QUEUE);
+            assert_eq!(record(&bytes, CHUNK_HEAD).unwrap().0, IngestRecord::change(IngestRecordKind::Released, 0, 3));
         }
     }
 

@@ -15,6 +15,7 @@ use crate::mqtt::position::SlotPosition;
 use crate::sync::lock;
 use ef_proto::connector::{MqttConnectionOptions, MqttGapPolicy, MqttSourceOptions};
 use ef_proto::keys::hash_bytes;
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,16 +24,25 @@ use std::time::Duration;
 const LOCK_ATTEMPTS: u32 = 3_000;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// `directory`: that of the source's own log. `old`: its restored position. None: the source has its own session.
-pub fn open_membership(
+/// The session in which a source starts.
+#[derive(Default)]
+pub struct SessionChoice {
+    /// None: the source has its own session.
+    pub member: Option<MemberHandle>,
+    /// The source continues without an unknown number of messages.
+    pub has_gap: bool,
+}
+
+/// `directory`: that of the source's own log. `old`: its restored position.
+pub fn choose_session(
     directory: &Path,
     options: &MqttSourceOptions,
     context: &SubtaskContext,
     old: Option<&SlotPosition>,
     clock: &SharedClock,
-) -> Result<Option<MemberHandle>> {
+) -> Result<SessionChoice> {
     // Logs are in `<root>/<job>/<operator>/<name>`.
-    let Some(root) = directory.ancestors().nth(3) else { return Ok(None) };
+    let Some(root) = directory.ancestors().nth(3) else { return Ok(SessionChoice::default()) };
     let connection = MqttConnectionOptions { password: None, key: None, ..options.connection.clone() };
     let key = SessionKey {
         root: root.to_owned(),
@@ -45,7 +55,7 @@ pub fn open_membership(
         },
         priority: context.disk_budget.priority(),
     };
-    let start = SourceStart { key, directory, options, context, old, clock };
+    let start = SourceStart { key, directory, options, context, old, clock, has_gap: Cell::new(false) };
 
     let membership = if directory.is_dir() { Membership::read(directory)? } else { None };
     if old.is_some_and(|old| old.shared && old.log != membership.as_ref().map(|membership| membership.log)) {
@@ -54,12 +64,14 @@ pub fn open_membership(
     if let Some(membership) = membership
         && let Some(handle) = start.resume_membership(&membership)?
     {
-        return Ok(Some(handle));
+        return Ok(SessionChoice { member: Some(handle), has_gap: start.has_gap.get() });
     }
 
     // Messages may wait in a session that the job has had to itself.
     let has_own_session = old.is_some_and(|old| !old.shared) || directory.exists();
-    if !options.is_pooled || has_own_session || context.is_last() { Ok(None) } else { start.join_session() }
+    let member =
+        if !options.is_pooled || has_own_session || context.is_last() { None } else { start.join_session()? };
+    Ok(SessionChoice { member, has_gap: start.has_gap.get() })
 }
 
 /// Fails, unless the table allows the job to continue without some of its messages.
@@ -105,6 +117,7 @@ struct SourceStart<'a> {
     context: &'a SubtaskContext,
     old: Option<&'a SlotPosition>,
     clock: &'a SharedClock,
+    has_gap: Cell<bool>,
 }
 
 impl SourceStart<'_> {
@@ -246,6 +259,7 @@ impl SourceStart<'_> {
     }
 
     fn accept_gap(&self, cause: &str) -> Result<()> {
+        self.has_gap.set(true);
         accept_gap(self.options.on_gap, &self.context.job, cause)
     }
 }

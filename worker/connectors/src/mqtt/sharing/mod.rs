@@ -13,6 +13,6 @@ mod retention;
 mod session;
 mod session_directory;
 
-pub use choice::{accept_gap, open_membership};
+pub use choice::{accept_gap, choose_session};
 pub use handle::MemberHandle;
 pub use registry::delete_unused_shared_logs;

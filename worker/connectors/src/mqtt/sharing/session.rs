@@ -227,7 +227,7 @@ impl SharedSession {
         delivery.followers.push(state.clone());
         drop(delivery);
 
-        // The session connects while its first member starts, and may have found a gap already.
+        // The session connects while its first member starts, and may have counted errors already.
         let is_first = !lock(&self.pins).values().any(|pin| pin.has_started);
         let reported_counts = list_counters(self.state())
             .map(|counter| if is_first { 0 } else { counter.load(Ordering::Relaxed) }.into());
@@ -321,7 +321,7 @@ impl Drop for SharedSession {
 }
 
 fn list_counters(state: &SharedSlotState) -> [&AtomicU64; 3] {
-    [&state.link_errors, &state.lost, &state.repeats]
+    [&state.link_errors, &state.dropped, &state.repeats]
 }
 
 fn borrow_clock(clock: &SharedClock) -> crate::ProcessingClock {

@@ -13,7 +13,6 @@ use crate::sync::lock;
 use ef_proto::connector::MqttSourceOptions;
 use ef_proto::features::CLUSTER;
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
 /// A slot's membership. As a trait object, its code is absent from binaries that never share a session.
 pub trait SharedReading: Send {
@@ -39,6 +38,8 @@ impl MqttSessionSlot {
             _orphan: None,
             reader: Some(JournalReader::new(handle.session.directory.path.clone())),
             damage_warning: None,
+            broker_gap: None,
+            lost: 0,
             next: handle.position,
             emit_from: handle.position,
             keep: handle.position,
@@ -83,7 +84,7 @@ impl MqttSessionSlot {
              ('ingest.log.max-size', 'session.expiry', free disk space)"
         );
         accept_gap(self.on_gap, &handle.member.job, &cause)?;
-        self.ingest.shared.lost.fetch_add(lost_count, Ordering::Relaxed);
+        self.lost += lost_count;
         self.next += lost_count;
         Ok(true)
     }

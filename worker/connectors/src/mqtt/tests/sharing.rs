@@ -227,6 +227,8 @@ fn position_is_refused_with_another_subscription_or_worker() {
 
     let mut own = worker.open("a", &[unpooled, CONTINUE], &position).unwrap();
     let client_id = worker.accept_session().id;
+    assert_eq!(counted(&own)[Counter::LostRows], 1, "a gap of unknown size");
+    assert!(own.wants_checkpoint());
     let position = [checkpoint(&mut own, 2)];
     drop(own);
     let _still_own = worker.open("a", &[], &position).unwrap();
@@ -277,5 +279,8 @@ fn log_from_a_backup_that_grows_past_a_checkpoint_is_a_gap() {
 
     let error = worker.open("a", &[], &newer_position).err().expect("a gap");
     assert!(error.message.contains("older than the checkpoint"), "{error}");
-    expect_ids(&mut worker.open("a", &[CONTINUE], &newer_position).unwrap(), 10..15);
+
+    let mut continued = worker.open("a", &[CONTINUE], &newer_position).unwrap();
+    expect_ids(&mut continued, 10..15);
+    assert_eq!([&continued, &older].map(|member| counted(member)[Counter::LostRows]), [1, 0]);
 }
