@@ -3,7 +3,7 @@
 //! Windows and timers cannot roll back a time that they have seen, so a large step of the system clock is followed only once it
 //! has lasted for some seconds. Until then, and while the clock is implausible, time continues at full speed.
 
-use chrono::DateTime;
+use chrono::{DateTime, NaiveDate};
 
 /// A step of at most this size is followed at once if it is forward, and else absorbed by running at half speed.
 pub const SMALL_STEP_MS: i64 = 10_000;
@@ -82,6 +82,12 @@ impl MonotonicTime {
         let lead_ms = self.lead_halves / 2;
         (lead_ms > SMALL_STEP_MS).then_some(lead_ms.unsigned_abs())
     }
+}
+
+/// The seconds since 1970 of a date and a time in UTC. None: they do not exist.
+pub fn convert_to_unix_seconds([year, month, day]: [u32; 3], [hour, minute, second]: [u32; 3]) -> Option<i64> {
+    let date = NaiveDate::from_ymd_opt(year as i32, month, day)?;
+    Some(date.and_hms_opt(hour, minute, second)?.and_utc().timestamp())
 }
 
 /// Formats milliseconds since 1970 in UTC: `2026-03-14 06:59:00`.

@@ -10,6 +10,9 @@ pub struct RedisServerOptions {
     pub port: u16,
     pub database: u32,
     pub tls: bool,
+    /// `'tls.ca.pem'`. `None`: the system's root certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<SecretTemplate>,
     pub username: Option<SecretTemplate>,
     pub password: Option<SecretTemplate>,
     pub connect_timeout_ms: u64,

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "hdfs")]
 mod hdfs;
+mod http_client;
 mod settings;
 mod single_delete;
 mod timeouts;

@@ -4,6 +4,7 @@
 use ef_tests::EfctlRun;
 use ef_tests::events::{SensorReading, readings, readings_ndjson};
 use ef_tests::seed::seed;
+use ef_tests::servers::certificates::TestCertificates;
 use ef_tests::servers::redis::{RespReply, TestRedisOptions, TestRedisServer};
 use ef_tests::wait;
 use rand::rngs::SmallRng;
@@ -316,4 +317,43 @@ fn rows_that_are_too_many_for_a_manifest_are_written_after_a_restart() {
     ask(&redis, &["CONFIG", "SET", "maxmemory", "0"]);
     run("2").success();
     assert_eq!(ask(&redis, &["DBSIZE"]), RespReply::Number(1000));
+}
+
+#[test]
+fn server_is_verified_by_the_given_certificates() {
+    let redis =
+        TestRedisServer::start(TestRedisOptions { tls: true, password: Some("word"), ..TestRedisOptions::default() });
+    let ours = redis.certificates().expect("it has TLS");
+    let others = TestCertificates::make().expect("openssl makes them");
+    let work = tempfile::tempdir().expect("a temporary directory");
+    std::fs::write(work.path().join("keys.csv"), "1\n").expect("writable");
+
+    let run = |trusted: &Path, options: &str, statement: &str| {
+        let sql = format!(
+            "SET 'restart-strategy.type' = 'none';
+             CREATE TABLE k (id INT, at AS PROCTIME()) WITH ('connector' = 'filesystem', 'path' = 'keys.csv', 'format' = 'csv');
+             CREATE TABLE t (id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'redis', 'mode' = 'hash',
+               'url' = 'rediss://127.0.0.1:{}/2', 'password' = '${{secret:pw}}', 'tls.ca.pem' = '${{secret:ca}}'{options});
+             {statement}",
+            redis.tls_port()
+        );
+        let pem = std::fs::read_to_string(trusted).expect("readable");
+        EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_CA", pem).env("EDGEFLOW_SECRET_PW", "word").done()
+    };
+    let write = |trusted: &Path| run(trusted, ", 'sink.max-retries' = '0'", "INSERT INTO t VALUES (1, 'a');");
+    let list_databases = || ask(&redis, &["INFO", "keyspace"]).text();
+
+    for (trusted, refusal) in [
+        (others.authority(), "put its issuer's certificate"),
+        (ours.server_key(), "'tls.ca.pem': found no certificate"),
+    ] {
+        let done = write(&trusted);
+        assert!(done.code != Some(0) && done.stderr.contains(refusal), "{}", done.stderr);
+    }
+    assert!(!list_databases().contains("keys="));
+
+    write(&ours.authority()).success();
+    assert!(list_databases().contains("db2:keys="));
+    let lookup = "SELECT v FROM k JOIN t FOR SYSTEM_TIME AS OF k.at ON k.id = t.id;";
+    assert_eq!(run(&ours.server(), "", lookup).success().stdout, "{\"v\":\"a\"}\n");
 }

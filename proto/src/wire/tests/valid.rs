@@ -97,6 +97,7 @@ fn lookup() -> OperatorKind {
                 port: 6379,
                 database: 0,
                 tls: false,
+                ca: None,
                 username: None,
                 password: Some(SecretTemplate::parse("${secret:redis}").expect("well-formed")),
                 connect_timeout_ms: 1_000,

@@ -3,16 +3,15 @@
 //!
 //! The kernel detects a dead link sooner: sent data must be acknowledged within half a minute.
 
+use super::http_client::build_http_client;
 use crate::last_error::LastStoreError;
-use crate::tls;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
-    ReqwestConnector,
 };
-use object_store::{Certificate, ClientOptions};
 use std::error::Error;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -32,13 +31,8 @@ pub struct IdleTimeoutConnector {
 
 impl HttpConnector for IdleTimeoutConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        tls::install_crypto_provider();
-        let mut options = options.clone().with_no_system_certificates(true);
-        for root in tls::load_system_roots() {
-            options = options.with_root_certificate(Certificate::from_der(&root)?);
-        }
-
-        let client = ReqwestConnector::default().connect(&options)?;
+        let client =
+            build_http_client(options).map_err(|source| object_store::Error::Generic { store: "HTTP", source })?;
         Ok(HttpClient::new(IdleTimeoutService { client, silence: self.silence, last_error: self.last_error.clone() }))
     }
 }

@@ -31,5 +31,5 @@ pub(super) mod redis;
 pub(super) mod request;
 #[cfg(any(feature = "redis", feature = "http", feature = "schema-registry"))]
 pub(super) mod retry;
-#[cfg(any(feature = "http", feature = "mqtt", feature = "schema-registry", feature = "vision"))]
+#[cfg(any(feature = "http", feature = "mqtt", feature = "redis", feature = "schema-registry", feature = "vision"))]
 pub(super) mod trust;

@@ -1,21 +1,23 @@
 //! Connects to one Redis server, with the address guard, authentication and timeouts, and classifies its errors as
 //! temporary or permanent.
 
+mod connection;
+
+pub use connection::RedisConnection;
+
 use super::guard::AddressGuard;
 use super::mask::SecretMasks;
 use super::retry::AttemptError;
+use super::trust::{self, ServerCheck};
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, Result};
 use crate::secrets::SecretResolver;
 use ef_proto::connector::RedisServerOptions;
 use ef_proto::secret::{SecretString, SecretTemplate};
-use redis::io::tcp::TcpSettings;
-use redis::{
-    Client, Connection, ConnectionAddr, ErrorKind, IntoConnectionInfo, RedisConnectionInfo, RedisError, RedisResult,
-    ServerError,
-};
+use redis::{ErrorKind, RedisError, ServerError};
+use rustls::ClientConfig;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::time::Duration;
+use std::sync::Arc;
 
 /// Opens connections to a Redis server. Secrets are resolved for each connection, so that it uses rotated ones.
 pub struct RedisDialler {
@@ -27,7 +29,7 @@ pub struct RedisDialler {
 }
 
 impl RedisDialler {
-    /// Creates the dialler without connecting. Fails if a secret is missing.
+    /// Creates the dialler without connecting. Fails if a secret is missing, or `'tls.ca.pem'` has no certificate.
     pub fn new(server: &RedisServerOptions, place: &SubtaskContext) -> Result<RedisDialler> {
         let dialler = RedisDialler {
             server: server.clone(),
@@ -36,12 +38,24 @@ impl RedisDialler {
             masks: SecretMasks::default(),
         };
         dialler.identity()?;
+        dialler.configure_tls()?;
         Ok(dialler)
     }
 
     fn identity(&self) -> Result<(Option<SecretString>, Option<SecretString>)> {
         let reveal = |template: &Option<SecretTemplate>| template.as_ref().map(|t| self.secrets.reveal(t)).transpose();
         Ok((reveal(&self.server.username)?, reveal(&self.server.password)?))
+    }
+
+    /// None: the server has no TLS.
+    fn configure_tls(&self) -> Result<Option<Arc<ClientConfig>>> {
+        if !self.server.tls {
+            return Ok(None);
+        }
+
+        let ca = self.server.ca.as_ref().map(|ca| self.secrets.reveal(ca)).transpose()?;
+        let config = trust::build_client_config(ca.as_ref().map(SecretString::expose), ServerCheck::ListedNames)?;
+        Ok(Some(Arc::new(config)))
     }
 
     /// Prefixes a message with the server, and masks its secrets.
@@ -57,38 +71,31 @@ impl RedisDialler {
         AttemptError::Never(Error::new(code, self.with_server(what)))
     }
 
-    pub fn connect(&mut self) -> std::result::Result<Connection, AttemptError> {
+    pub fn connect(&mut self) -> std::result::Result<RedisConnection, AttemptError> {
         // A secret that is being rotated may be missing for a moment.
         let (username, password) = self.identity().map_err(|error| self.later(error))?;
         self.masks = SecretMasks::new(password.iter().map(|password| password.expose().to_owned()));
-        let RedisServerOptions { host, port, database, tls, .. } = &self.server;
+        let tls = self.configure_tls().map_err(|error| self.later(error))?;
+
+        let RedisServerOptions { host, port, database, .. } = &self.server;
         let found = (host.as_str(), *port).to_socket_addrs().map_err(|error| self.later(error))?;
         let found: Vec<SocketAddr> = found.collect();
         for address in &found {
             self.guard.admit(host, address.ip()).map_err(|why| self.never(ErrorCode::Invalid, why))?;
         }
 
-        let mut identity = RedisConnectionInfo::default().set_db((*database).into());
-        if let Some(username) = &username {
-            identity = identity.set_username(username.expose());
-        }
-        if let Some(password) = &password {
-            identity = identity.set_password(password.expose());
-        }
-
-        let targets: Vec<ConnectionAddr> = if *tls {
-            provide_crypto();
-            // Connect by name, which the certificate must match. The library resolves the name again, but a host that
-            // has taken over the address meanwhile does not have the certificate.
-            vec![ConnectionAddr::TcpTls { host: host.clone(), port: *port, insecure: false, tls_params: None }]
-        } else {
-            found.iter().map(|address| ConnectionAddr::Tcp(address.ip().to_string(), *port)).collect()
-        };
-
         let mut last = self.later("the host name has no address");
-        for target in targets {
-            match self.open(target, identity.clone()) {
-                Ok(connection) => return Ok(connection),
+        for address in found {
+            let mut connection = match RedisConnection::open(&self.server, address, tls.clone()) {
+                Ok(connection) => connection,
+                Err(error) => {
+                    last = self.later(trust::describe_refusal(&error).unwrap_or_else(|| error.to_string()));
+                    continue;
+                }
+            };
+
+            match connection.log_in(username.as_ref(), password.as_ref(), *database) {
+                Ok(()) => return Ok(connection),
                 Err(error) => last = self.sort(&error),
             }
             if matches!(last, AttemptError::Never(_)) {
@@ -96,17 +103,6 @@ impl RedisDialler {
             }
         }
         Err(last)
-    }
-
-    fn open(&self, target: ConnectionAddr, identity: RedisConnectionInfo) -> RedisResult<Connection> {
-        let info = target.into_connection_info()?.set_redis_settings(identity);
-        let info = info.set_tcp_settings(TcpSettings::default().set_nodelay(true));
-        let connect = Duration::from_millis(self.server.connect_timeout_ms);
-        let connection = Client::open(info)?.get_connection_with_timeout(connect)?;
-        let command = Some(Duration::from_millis(self.server.command_timeout_ms));
-        connection.set_read_timeout(command)?;
-        connection.set_write_timeout(command)?;
-        Ok(connection)
     }
 
     /// Classifies the error of a connection or a command. The connection must not be reused: it may hold half a
@@ -118,7 +114,6 @@ impl RedisDialler {
                     format!("authentication failed ({error}); expected the server's 'username' and 'password'");
                 self.never(ErrorCode::Invalid, reason)
             }
-            ErrorKind::InvalidClientConfig => self.never(ErrorCode::Invalid, error),
             ErrorKind::Server(_) | ErrorKind::Extension => {
                 let refusal = RedisServerError::from(error);
                 if refusal.passes() { self.later(refusal) } else { self.never(refusal.code(), refusal) }
@@ -189,11 +184,6 @@ impl std::fmt::Display for RedisServerError {
             _ => Ok(()),
         }
     }
-}
-
-/// Installs the process-wide TLS crypto provider, unless one is already installed.
-fn provide_crypto() {
-    ef_store::tls::install_crypto_provider();
 }
 
 #[cfg(test)]

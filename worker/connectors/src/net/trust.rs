@@ -1,58 +1,25 @@
 //! The TLS configuration of connectors: which servers they trust, how they present a certificate, and what they report about a
-//! refused one.
-//!
-//! Servers on a plant's network have certificates that users made with `openssl`. So beyond the rules of the web, `'tls.ca.pem'`
-//! may have the server's own certificate, or the issuer of one with X.509 version 1, and a common name may be the host's name.
+//! refused one. The verifier is in [`ef_store::tls`], because object stores use it too.
 
-mod certificate;
-mod verifier;
+pub use ef_store::tls::ServerCheck;
 
-#[cfg(feature = "postgres")]
-pub use certificate::CertificateFields;
-
-use crate::error::{Error, ErrorContext, Result};
+use crate::error::{Error, Result};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{AlertDescription, CertificateError, ClientConfig};
-use std::sync::Arc;
-use verifier::ServerVerifier;
-
-/// What a server's certificate must prove. Without `'tls.ca.pem'`, the host's name is always checked, because anyone with a
-/// domain gets a certificate from the system's roots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    not(all(feature = "postgres", feature = "vision")),
-    allow(dead_code, reason = "each connector needs only some")
-)]
-pub enum ServerCheck {
-    /// Its issuer and its name.
-    Name,
-    /// The same, but one that is itself in `'tls.ca.pem'` need not list any alternative names.
-    ListedNames,
-    /// The same, but one that is itself in `'tls.ca.pem'` may have any names, as a device's from the factory has.
-    NameUnlessGiven,
-    /// Its issuer only.
-    Issuer,
-    /// Nothing: the connection is only encrypted.
-    Nothing,
-}
 
 /// `ca`: the text of `'tls.ca.pem'`, which replaces the system's root certificates.
 pub fn build_client_config(ca: Option<&str>, check: ServerCheck) -> Result<ClientConfig> {
     let given = ca.map(|pem| parse_certificates("tls.ca.pem", pem)).transpose()?;
-    let provider = Arc::new(ef_store::tls::create_crypto_provider());
-    let verifier = ServerVerifier::new(given.unwrap_or_default(), check, provider.signature_verification_algorithms);
-    let verifier = verifier.map_err(|error| describe_bad_pem("tls.ca.pem", &error.to_string()))?;
-
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.internal(|| "TLS".into())?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
+    ef_store::tls::build_client_config(given.unwrap_or_default(), check)
+        .map_err(|error| describe_bad_pem("tls.ca.pem", &error.to_string()))
 }
 
 /// Lets the client present the certificates of `'tls.cert.pem'`. They may have any version, because only the server judges them.
 #[cfg(feature = "mqtt")]
 pub fn add_client_certificate(config: &mut ClientConfig, chain_pem: &str, key_pem: &str) -> Result<()> {
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
+    use std::sync::Arc;
 
     let chain = parse_certificates("tls.cert.pem", chain_pem)?;
     let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
@@ -63,7 +30,7 @@ pub fn add_client_certificate(config: &mut ClientConfig, chain_pem: &str, key_pe
         )
     })?;
 
-    let fields = certificate::CertificateFields::parse(&chain[0]);
+    let fields = ef_store::tls::CertificateFields::parse(&chain[0]);
     let fields = fields.ok_or_else(|| describe_bad_pem("tls.cert.pem", "the certificate is malformed"))?;
     if key.public_key().is_some_and(|public_key| public_key.as_ref() != fields.public_key) {
         return Err(Error::invalid(

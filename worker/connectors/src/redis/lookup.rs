@@ -10,12 +10,12 @@ use super::key::RedisKeyLayout;
 use crate::error::{ErrorCode, Result};
 use crate::lookup::rounds::{self, BatchLookupServer};
 use crate::lookup::{LookupChannels, RawLookupValue};
-use crate::net::redis::RedisDialler;
+use crate::net::redis::{RedisConnection, RedisDialler};
 use crate::net::retry::AttemptError;
 use crate::{ProcessingClock, SubtaskContext};
 use ef_proto::connector::lookup::{RedisLookupMode, RedisLookupOptions};
 use ef_proto::plan::LookupJoin;
-use redis::{Connection, ErrorKind, RedisResult};
+use redis::{ErrorKind, RedisResult};
 
 /// Number of type checks that are skipped after Redis has refused one.
 const SKIPPED_CHECKS: u32 = 1000;
@@ -23,7 +23,7 @@ const SKIPPED_CHECKS: u32 = 1000;
 /// The client that looks up the rows of a lookup join in Redis.
 struct Redis {
     dialler: RedisDialler,
-    connection: Option<Connection>,
+    connection: Option<RedisConnection>,
     mode: RedisLookupMode,
     key: RedisKeyLayout,
     /// The hash fields to read.
@@ -81,7 +81,7 @@ impl Redis {
 
     fn check_types(
         &mut self,
-        connection: &mut Connection,
+        connection: &mut RedisConnection,
         names: Vec<&String>,
     ) -> std::result::Result<(), AttemptError> {
         if self.checks_to_skip > 0 {
@@ -117,7 +117,7 @@ impl Redis {
         }
     }
 
-    fn fetch(&self, connection: &mut Connection, names: &[String]) -> RedisResult<Vec<RawLookupValue>> {
+    fn fetch(&self, connection: &mut RedisConnection, names: &[String]) -> RedisResult<Vec<RawLookupValue>> {
         match self.mode {
             RedisLookupMode::String => {
                 let values: Vec<Option<Vec<u8>>> = redis::cmd("MGET").arg(names).query(connection)?;

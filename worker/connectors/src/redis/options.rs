@@ -16,6 +16,11 @@ const URL: OptionSpec = OptionSpec::new(
 const USERNAME: OptionSpec =
     OptionSpec::new("username", OptionSpec::TEXT, "User name for logging in to the Redis server.");
 const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The user's password, as a secret.");
+const CA: OptionSpec = OptionSpec::new(
+    "tls.ca.pem",
+    "PEM text",
+    "CA certificates for verifying the server, or its own certificate. Defaults to the system's root certificates.",
+);
 const CONNECT: OptionSpec =
     OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
 const COMMAND: OptionSpec =
@@ -44,6 +49,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &FORMAT,
     &USERNAME,
     &PASSWORD,
+    &CA,
     &KEY_PREFIX,
     &KEY_SEPARATOR,
     &sink::KEY,
@@ -73,6 +79,11 @@ pub(super) fn parse_server_options(options: &mut TableOptions) -> Result<RedisSe
         return Err(URL.unaccepted(options, &url));
     };
 
+    let ca = CA.template(options)?;
+    if ca.is_some() && !tls {
+        return Err(CA.error(options, "option 'tls.ca.pem' is set, but 'url' has no TLS, expected 'rediss://…'"));
+    }
+
     let username = USERNAME.template(options)?;
     let password = PASSWORD.secret(options)?;
     if username.is_some() && password.is_none() {
@@ -84,7 +95,7 @@ pub(super) fn parse_server_options(options: &mut TableOptions) -> Result<RedisSe
     let request_timeout_ms = REQUEST.timeout_ms(options)?;
     let command_timeout_ms = COMMAND.given(options, parse_duration_ms)?.filter(|ms| *ms > 0);
     let command_timeout_ms = command_timeout_ms.unwrap_or(request_timeout_ms);
-    Ok(RedisServerOptions { host, port, database, tls, username, password, connect_timeout_ms, command_timeout_ms })
+    Ok(RedisServerOptions { host, port, database, tls, ca, username, password, connect_timeout_ms, command_timeout_ms })
 }
 
 /// Parses `'key.prefix'` and `'key.separator'`.
@@ -144,6 +155,13 @@ mod tests {
             error.message.contains("found a user before the host") && !error.message.contains("hunter2"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn certificates_need_an_address_with_tls() {
+        assert!(parse(&[("url", "rediss://h"), ("tls.ca.pem", "x")]).expect("it has TLS").ca.is_some());
+        let error = parse(&[("url", "redis://h"), ("tls.ca.pem", "x")]).expect_err("refused");
+        assert!(error.message.contains("expected 'rediss://…'"), "{error}");
     }
 
     #[test]

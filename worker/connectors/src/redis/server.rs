@@ -6,12 +6,12 @@ use super::fencing::{RedisClientName, rivals};
 use super::pending::RedisCommandBatch;
 use crate::delivery::{DeliveryClient, DeliveryOutcome};
 use crate::error::{ErrorCode, Result};
-use crate::net::redis::{RedisDialler, RedisServerError};
+use crate::net::redis::{RedisConnection, RedisDialler, RedisServerError};
 use crate::net::retry::AttemptError;
 use crate::{RejectedRows, SubtaskContext};
 use ef_proto::connector::RedisServerOptions;
 use ef_proto::keys::hash_bytes;
-use redis::{Connection, ErrorKind, RedisError, Value};
+use redis::{ErrorKind, RedisError, Value};
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ use std::ops::Range;
 pub struct RedisSinkClient {
     dialler: RedisDialler,
     name: RedisClientName,
-    connection: Option<Connection>,
+    connection: Option<RedisConnection>,
     /// The Redis server does not permit killing stale connections, and the warning about it was already logged.
     unfenced: bool,
     rejected: RejectedRows,
@@ -96,7 +96,7 @@ impl RedisSinkClient {
     }
 
     /// Kills stale connections before this one writes.
-    fn fence(&mut self, connection: &mut Connection) -> std::result::Result<(), AttemptError> {
+    fn fence(&mut self, connection: &mut RedisConnection) -> std::result::Result<(), AttemptError> {
         match self.end_rivals(connection) {
             Ok(None) => Ok(()),
             Ok(Some(newer)) => Err(self.dialler.never(
@@ -123,7 +123,7 @@ impl RedisSinkClient {
     }
 
     /// Kills the stale connections. If a newer run of the job writes to this server, returns that run's number instead.
-    fn end_rivals(&self, connection: &mut Connection) -> std::result::Result<Option<u64>, RedisError> {
+    fn end_rivals(&self, connection: &mut RedisConnection) -> std::result::Result<Option<u64>, RedisError> {
         redis::cmd("CLIENT").arg("SETNAME").arg(self.name.to_string()).exec(connection)?;
         let own: u64 = redis::cmd("CLIENT").arg("ID").query(connection)?;
         let list: String = redis::cmd("CLIENT").arg("LIST").query(connection)?;
@@ -154,7 +154,7 @@ fn describe(words: &[Cow<'_, str>], refusal: &RedisServerError) -> String {
 /// Sends all commands and reads all replies. Returns the error replies with their positions. Err: the connection is no
 /// longer usable.
 fn exchange(
-    connection: &mut Connection,
+    connection: &mut RedisConnection,
     batch: &RedisCommandBatch,
 ) -> std::result::Result<Vec<(usize, RedisServerError)>, RedisError> {
     let mut refusals: Vec<(usize, RedisServerError)> = Vec::new();
@@ -180,7 +180,7 @@ fn exchange(
 /// The types are read in advance because a script needs more permissions, and because a key could expire with its new
 /// row if its `PEXPIRE` waited for the replies to the batch. Nothing is found if the user may not run `TYPE`.
 fn find_expiries_of_other_types(
-    connection: &mut Connection,
+    connection: &mut RedisConnection,
     commands: &[u8],
 ) -> std::result::Result<Vec<(usize, Range<usize>)>, RedisError> {
     let mut requests = Vec::new();
@@ -200,12 +200,12 @@ fn find_expiries_of_other_types(
         }
     }
     if !requests.is_empty() {
-        connection.send_packed_command(&requests)?;
+        connection.send_commands(&requests)?;
     }
 
     let mut found = Vec::new();
     for (position, bytes, written_type) in expiries {
-        if let Value::SimpleString(key_type) = connection.recv_response()?
+        if let Value::SimpleString(key_type) = connection.receive_reply()?
             && key_type != "none"
             && key_type != written_type
         {
@@ -217,16 +217,16 @@ fn find_expiries_of_other_types(
 
 /// Sends the commands at these positions of a batch, and returns their error replies.
 fn send_commands(
-    connection: &mut Connection,
+    connection: &mut RedisConnection,
     commands: &[u8],
     positions: Range<usize>,
 ) -> std::result::Result<Vec<(usize, RedisServerError)>, RedisError> {
     if !positions.is_empty() {
-        connection.send_packed_command(commands)?;
+        connection.send_commands(commands)?;
     }
     let mut refusals = Vec::new();
     for at in positions {
-        if let Value::ServerError(error) = connection.recv_response()? {
+        if let Value::ServerError(error) = connection.receive_reply()? {
             refusals.push((at, RedisServerError::from(&error)));
         }
     }

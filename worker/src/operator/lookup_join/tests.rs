@@ -126,6 +126,7 @@ fn spec(kind: JoinKind, two_keys: bool, filtered: bool, cache: Option<LookupCach
                 port: 6379,
                 database: 0,
                 tls: false,
+                ca: None,
                 username: None,
                 password: None,
                 connect_timeout_ms: 1,

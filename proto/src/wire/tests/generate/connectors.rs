@@ -194,6 +194,7 @@ impl RandomPlanGenerator {
             port: self.bits() as u16,
             database: self.bits() as u32,
             tls: self.flag(),
+            ca: None,
             username: self.option(RandomPlanGenerator::template),
             password: self.option(RandomPlanGenerator::template),
             connect_timeout_ms: self.number(),

@@ -1,8 +1,9 @@
 //! TLS to PostgreSQL: which server certificates are accepted, and the adapter between rustls and the client library.
 
 use crate::error::Result;
-use crate::net::trust::{self, CertificateFields, ServerCheck};
+use crate::net::trust::{self, ServerCheck};
 use crate::postgres::url::PostgresSslMode;
+use ef_store::tls::CertificateFields;
 use ring::digest;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;

@@ -12,6 +12,7 @@ pub(in crate::redis) fn options(mode: RedisMode) -> RedisSinkOptions {
         port: 1,
         database: 0,
         tls: false,
+        ca: None,
         username: None,
         password: None,
         connect_timeout_ms: 1_000,

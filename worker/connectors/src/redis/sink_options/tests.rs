@@ -46,6 +46,7 @@ fn a_hash_is_upserted_by_the_primary_key_with_defaults_for_the_rest() {
         port: 6380,
         database: 2,
         tls: false,
+        ca: None,
         username: Some(SecretTemplate::parse("writer").expect("plain")),
         password: Some(SecretTemplate::parse("${secret:redis}").expect("a reference")),
         connect_timeout_ms: 10_000,

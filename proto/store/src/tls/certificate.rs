@@ -1,7 +1,7 @@
 //! Reads the few fields of an X.509 certificate that rustls does not expose, and that are needed to accept the same
 //! servers as clients that use OpenSSL. rustls does not parse certificates of version 1 at all.
 
-use chrono::NaiveDate;
+use ef_proto::clock::convert_to_unix_seconds;
 use rustls::pki_types::SignatureVerificationAlgorithm;
 
 const VERSION: u8 = 0xa0;
@@ -83,8 +83,7 @@ fn parse_time(time: Element<'_>) -> Option<i64> {
         (_, [century]) => *century,
         _ => return None,
     };
-    let date = NaiveDate::from_ymd_opt((100 * century + year) as i32, month, day)?;
-    Some(date.and_hms_opt(hour, minute, second)?.and_utc().timestamp())
+    convert_to_unix_seconds([100 * century + year, month, day], [hour, minute, second])
 }
 
 /// Whether the key has signed the message with this algorithm. `public_key`: the content of a SubjectPublicKeyInfo.
@@ -149,7 +148,6 @@ impl<'a> CertificateFields<'a> {
     }
 
     /// The object identifier of the signature's algorithm.
-    #[cfg(feature = "postgres")]
     pub fn find_algorithm_id(&self) -> Option<&'a [u8]> {
         elements(self.algorithm).next().map(|identifier| identifier.content)
     }

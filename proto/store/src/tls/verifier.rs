@@ -1,6 +1,8 @@
 //! Decides whether a server's certificate is trusted.
+//!
+//! Servers on a plant's network have certificates that users made with `openssl`. So beyond the rules of the web, `'tls.ca.pem'`
+//! may have the server's own certificate, or the issuer of one with X.509 version 1, and a common name may be the host's name.
 
-use super::ServerCheck;
 use super::certificate::{CertificateFields, check_signature};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -8,6 +10,22 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+/// What a server's certificate must prove. Without `'tls.ca.pem'`, the host's name is always checked, because anyone with a
+/// domain gets a certificate from the system's roots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerCheck {
+    /// Its issuer and its name.
+    Name,
+    /// The same, but one that is itself in `'tls.ca.pem'` need not list any alternative names.
+    ListedNames,
+    /// The same, but one that is itself in `'tls.ca.pem'` may have any names, as a device's from the factory has.
+    NameUnlessGiven,
+    /// Its issuer only.
+    Issuer,
+    /// Nothing: the connection is only encrypted.
+    Nothing,
+}
 
 /// Verifies servers by the certificates of `'tls.ca.pem'`, or else by the system's.
 #[derive(Debug)]
@@ -28,8 +46,7 @@ impl ServerVerifier {
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Result<ServerVerifier, Error> {
         let are_given = !given.is_empty();
-        let trusted =
-            if are_given || check == ServerCheck::Nothing { given } else { ef_store::tls::load_system_roots() };
+        let trusted = if are_given || check == ServerCheck::Nothing { given } else { super::load_system_roots() };
         let mut roots = RootCertStore::empty();
         trusted.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
         Ok(ServerVerifier { trusted, roots, are_given, check, algorithms })
