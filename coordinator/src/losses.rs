@@ -6,7 +6,7 @@
 pub mod ledger;
 
 use ef_proto::clock::format_timestamp;
-use ef_proto::connector::SinkConnector;
+use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::counters::Counter;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{AggregationPhase, OperatorKind, Plan, Sink, reword_generated_names};
@@ -43,7 +43,9 @@ pub fn list_lost_row_notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64)
             .filter(|load| sources.iter().any(|(source, _)| *source == load.subtask.operator))
             .map(|load| load.counts[Counter::RowsIn] + load.counts[Counter::BadRows])
             .sum();
-        notices.extend(mine.iter().flat_map(|load| &load.absent).filter_map(|site| rewound(site, &tables.join(", "))));
+        notices.extend(
+            mine.iter().flat_map(|load| &load.absent).filter_map(|site| rewound(site, &op.kind, &tables.join(", "))),
+        );
 
         let dropped = mine.iter().filter_map(|load| load.backlog).map(|backlog| backlog.dropped_rows).sum();
         let buffer_full = format!(
@@ -198,8 +200,12 @@ pub fn select_warnings<'a>(subtasks: &[&'a SubtaskLoad], rows_min: u64) -> Vec<&
 }
 
 /// The warning about a site that has lost state, if it has.
-fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str) -> Option<LossNotice> {
-    let SiteRewind { is_new_disk, arrived_ms, has_positions } = (*rewind)?;
+fn rewound(
+    SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence,
+    kind: &OperatorKind,
+    table: &str,
+) -> Option<LossNotice> {
+    let SiteRewind { is_new_disk, arrived_ms } = (*rewind)?;
     let (what, lost) = if is_new_disk {
         ("has started from scratch", "Its open windows and unsent rows are lost, unless it reads their input again")
     } else {
@@ -210,21 +216,14 @@ fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str
         )
     };
 
+    // Only a `bridge` table that the user has declared has an address.
+    let is_declared = matches!(kind, OperatorKind::Source(source)
+        if matches!(&source.connector, SourceConnector::Bridge(bridge) if !bridge.listen.is_empty()));
+    let outcome = "Recognised repeats are dropped, and rows that cannot be told from repeats are held for your choice";
     let repeats = match arrived_ms {
-        Some(ms) if has_positions => format!(
-            "Its rows up to event time {} are dropped as repeats, unless their file or Kafka offset shows that they are new",
-            format_timestamp(ms)
-        ),
-        Some(ms) => format!(
-            "Its rows up to event time {} are dropped as repeats, even if they had not arrived",
-            format_timestamp(ms)
-        ),
-        None if has_positions => {
-            "Rows from file and Kafka offsets that had arrived are dropped if they come again, but count twice if \
-             their offsets were not recorded"
-                .into()
-        }
-        None => "Its rows have no usable event time, so those that come again count twice".into(),
+        _ if is_declared => "Rows that come again count twice".into(),
+        Some(ms) => format!("Its event time had passed {}. {outcome}", format_timestamp(ms)),
+        None => outcome.into(),
     };
 
     let key = format!("table {table}: site `{site}` {what}, as noticed at {}", format_timestamp(*since_ms));

@@ -277,11 +277,8 @@ pub struct SiteAbsence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteRewind {
     pub is_new_disk: bool,
-    /// The event time up to which its rows had arrived, and are dropped if they come again. `None`: they are not recognised.
+    /// The event time that its watermark had passed. `None`: unknown.
     pub arrived_ms: Option<i64>,
-    /// Repeated rows are recognised by their position in the source.
-    #[serde(default)]
-    pub has_positions: bool,
 }
 
 /// The size and age of the backlog of rows that a sink has buffered on disk and not yet delivered to the parent site.
@@ -353,6 +350,9 @@ pub enum CoordinatorMessageBody {
         /// versions, which expect all subtasks in each heartbeat.
         #[serde(default)]
         omittable_heartbeats: u32,
+        /// What users have chosen for held rows, each as the text of a [`crate::connector::HeldRowsChoice`].
+        #[serde(default)]
+        held_rows_choices: Vec<String>,
     },
     /// The coordinator rejects the worker's connection, and the stream ends.
     Refused(Error),

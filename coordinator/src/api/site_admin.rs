@@ -7,6 +7,7 @@ use crate::meta::fleet::{FleetChange, upgrade_state};
 use crate::meta::hex;
 use crate::system_clock::read_system_ms;
 use crate::upgrade_waves::{stage, wave_sizes};
+use ef_proto::connector::HeldRowsChoice;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{SiteSelector, Tier};
 use ef_proto::wire::generated::control::*;
@@ -18,6 +19,9 @@ type Answer<T> = Result<Response<T>, Status>;
 
 /// Maximum number of labels that a parent sets or removes at one site.
 const LABELS_MAX: usize = 64;
+
+/// Maximum number of choices about held rows in one request.
+const CHOICES_MAX: usize = 64;
 
 pub struct SiteAdminService {
     pub handle: LeaderHandle,
@@ -79,6 +83,23 @@ fn apply_site_settings(mut settings: SiteSettings, request: ConfigureSiteRequest
         "" | "error" | "warn" | "info" | "debug" => Ok(settings),
         _ => Err(Error::invalid("the log level must be error, warn, info or debug")),
     }
+}
+
+/// Checks the request's choices about held rows. They are no settings, so a request has either.
+fn parse_choices(request: &ConfigureSiteRequest) -> Result<Vec<SiteChoice>, Error> {
+    let ConfigureSiteRequest { site, set_labels, remove_labels, log_level, disk, held_rows_choices, .. } = request;
+    if !set_labels.is_empty() || !remove_labels.is_empty() || log_level.is_some() || disk.is_some() {
+        return Err(Error::invalid("a choice about held rows cannot be combined with settings"));
+    }
+    if held_rows_choices.len() > CHOICES_MAX {
+        return Err(Error::invalid(format!("at most {CHOICES_MAX} choices about held rows can be made at once")));
+    }
+
+    let mut choices = Vec::new();
+    for text in held_rows_choices {
+        choices.push(SiteChoice { site: site.clone(), choice: text.parse::<HeldRowsChoice>()?.to_string() });
+    }
+    Ok(choices)
 }
 
 impl SiteAdminService {
@@ -195,6 +216,11 @@ impl site_admin_server::SiteAdmin for SiteAdminService {
         let _changing = self.changing.lock().await;
         match list_sites(&handle).await?.iter().find(|site| site.name == name) {
             None => return Err(Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")).into()),
+            Some(_) if !request.held_rows_choices.is_empty() => {
+                let change = FleetChange::ChooseHeldRows { choices: parse_choices(&request)? };
+                self.apply_or_check_change(&handle, change, dry_run).await?;
+                return Ok(Response::new(self.hub.state().await?.settings.remove(&name).unwrap_or_default()));
+            }
             Some(site) if is_device(site) => {
                 return Err(
                     Error::invalid(format!("`{name}` is a device, which takes no settings from its parent")).into()

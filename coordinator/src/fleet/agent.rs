@@ -8,6 +8,7 @@ use super::lock;
 use super::site_log::printable;
 use super::spool::LogSpool;
 use crate::leader::LeaderClock;
+use crate::meta::fleet::FleetChange;
 use crate::uplink::{ParentConnection, settings};
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::site_management_client::SiteManagementClient;
@@ -58,6 +59,7 @@ pub async fn run(hub: Arc<FleetHub>, site: String, up: Uplink, process: Option<S
     tokio::join!(
         agent.apply_settings(process.as_ref()),
         installer::run(&agent.hub, &agent.site, agent.up.clone(), process.as_ref()),
+        agent.adopt_choices(),
         agent.collect_logs(),
         agent.fetch_for_children(),
         agent.talk()
@@ -221,6 +223,33 @@ impl Agent {
                 None => tracing::warn!("the labels from the parent take effect when this coordinator is restarted"),
             }
             current = wanted;
+        }
+    }
+
+    /// Stores the parent's choices about held rows, because the jobs of this site may be the ones that hold them.
+    async fn adopt_choices(&self) {
+        let mut sources = self.hub.sources.subscribe();
+        let mut adopted: Vec<SiteChoice> = Vec::new();
+        while sources.changed().await.is_ok() {
+            let (offered, choices) = {
+                let sources = sources.borrow_and_update();
+                let is_new =
+                    |choice: &&SiteChoice| !sources.own.choices.contains(*choice) && !adopted.contains(*choice);
+                let offered = &sources.from_parent.choices;
+                (offered.clone(), offered.iter().filter(is_new).cloned().collect::<Vec<_>>())
+            };
+            if choices.is_empty() {
+                continue;
+            }
+
+            match self.hub.leader.change_fleet(FleetChange::ChooseHeldRows { choices }).await {
+                Ok(()) => adopted = offered,
+                Err(error) => {
+                    tracing::error!(%error, "cannot store the parent's choice about held rows yet");
+                    sleep(RETRY).await;
+                    sources.mark_changed();
+                }
+            }
         }
     }
 

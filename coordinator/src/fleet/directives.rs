@@ -24,14 +24,22 @@ impl DirectiveSources {
     pub fn for_site(&self, site: &str) -> SiteDirectives {
         let settings = within(&self.own.settings, site).chain(within(&self.from_parent.settings, site));
         let settings = settings.map(|(name, settings)| (name.clone(), settings.clone())).collect();
+        let choices = self.own.choices.iter().chain(&self.from_parent.choices);
+        let choices = choices.filter(|choice| choice.site != site && is_within(&choice.site, site)).cloned().collect();
         let admitted: Vec<String> =
             self.from_parent.admitted.iter().filter(|name| is_within(name, site)).cloned().collect();
         if !admitted.is_empty() {
             let SiteDirectives { upgrade, releases, .. } = &self.from_parent;
-            return SiteDirectives { settings, upgrade: upgrade.clone(), releases: releases.clone(), admitted };
+            return SiteDirectives {
+                settings,
+                upgrade: upgrade.clone(),
+                releases: releases.clone(),
+                admitted,
+                choices,
+            };
         }
 
-        let mut directives = SiteDirectives { settings, ..SiteDirectives::default() };
+        let mut directives = SiteDirectives { settings, choices, ..SiteDirectives::default() };
         let Some(upgrade) = self.own.running_upgrade() else { return directives };
         directives.admitted = within(&upgrade.sites, site)
             .filter(|(_, it)| *it == stage::ADMITTED)

@@ -258,7 +258,8 @@ fn slow_clock(job: FindingSubject<'_>, site: &str, time_ms: i64) -> Finding {
 
 fn describe_restored_site(job: FindingSubject<'_>, site: &str) -> Finding {
     let text = format!(
-        "Site `{site}` has gone back to an older state, or has a new disk. Some of its rows may be missing or repeated."
+        "Site `{site}` has gone back to an older state, or has a new disk. Some of its rows may be missing, \
+         and its own sinks may repeat rows."
     );
     let remedy = "The job's events tell which rows are affected. Check the results of that period.";
     job.build_finding(FindingSeverity::Warning, "site_restored", text, remedy, &[format!("efctl events {}", job.id)])

@@ -233,7 +233,8 @@ impl MetaCommand {
     pub fn feature_level(&self) -> u32 {
         match self {
             MetaCommand::Submit(submitted) if submitted.owned.is_some() => 3,
-            MetaCommand::Own { .. } | MetaCommand::Fleet(_) => 3,
+            MetaCommand::Own { .. } => 3,
+            MetaCommand::Fleet(change) => change.feature_level(),
             MetaCommand::SavepointDisposing { .. } => 2,
             MetaCommand::Group(_) | MetaCommand::Totals { .. } => 1,
             _ => 0,

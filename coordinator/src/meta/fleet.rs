@@ -1,13 +1,17 @@
-//! What users have decided for the sites, as stored in the replicated state: releases, settings and the latest upgrade.
+//! What users have decided for the sites, as stored in the replicated state: releases, settings, the latest upgrade,
+//! and choices about held rows.
 
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::is_within;
-use ef_proto::wire::generated::control::{Release, SiteSettings, SiteUpgrade};
+use ef_proto::wire::generated::control::{Release, SiteChoice, SiteSettings, SiteUpgrade};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Maximum number of releases, each of which takes about 40 MB in the state store.
 const RELEASES_MAX: usize = 32;
+
+/// Number of choices about held rows that are retained. One is needed only until a checkpoint has passed its rows.
+const CHOICES_MAX: usize = 1024;
 
 /// The states of an upgrade.
 pub mod upgrade_state {
@@ -25,6 +29,9 @@ pub struct FleetState {
     pub releases: Vec<Release>,
     pub settings: BTreeMap<String, SiteSettings>,
     pub upgrade: Option<SiteUpgrade>,
+    /// Oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub choices: Vec<SiteChoice>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,6 +54,9 @@ pub enum FleetChange {
         id: String,
     },
     AdvanceUpgrade(UpgradeProgress),
+    ChooseHeldRows {
+        choices: Vec<SiteChoice>,
+    },
 }
 
 /// A step of an upgrade. `sites` has only the stages that have changed.
@@ -57,6 +67,13 @@ pub struct UpgradeProgress {
     pub state: String,
     pub reason: String,
     pub sites: BTreeMap<String, String>,
+}
+
+impl FleetChange {
+    /// The feature level that all coordinators need to apply the change.
+    pub fn feature_level(&self) -> u32 {
+        if matches!(self, FleetChange::ChooseHeldRows { .. }) { 4 } else { 3 }
+    }
 }
 
 impl FleetState {
@@ -117,6 +134,11 @@ impl FleetState {
             FleetChange::AddRelease { file, .. } => self.releases.push(file),
             FleetChange::DeleteRelease { release } => self.releases.retain(|file| file.version != release),
             FleetChange::ConfigureSite { name, settings } => drop(self.settings.insert(name, settings)),
+            FleetChange::ChooseHeldRows { choices } => {
+                self.choices.retain(|old| !choices.contains(old));
+                self.choices.extend(choices);
+                self.choices.drain(..self.choices.len().saturating_sub(CHOICES_MAX));
+            }
             FleetChange::UpgradeSites(upgrade) => self.upgrade = Some(upgrade),
             FleetChange::CancelUpgrade { .. } => {
                 self.upgrade.iter_mut().for_each(|upgrade| upgrade.state = upgrade_state::CANCELLED.into());
@@ -136,6 +158,7 @@ impl FleetState {
     /// Forgets a deleted site and its descendants, so that no upgrade waits for them.
     pub fn forget_site(&mut self, site: &str) {
         self.settings.retain(|name, _| !is_within(name, site));
+        self.choices.retain(|choice| !is_within(&choice.site, site));
         self.upgrade.iter_mut().for_each(|upgrade| upgrade.sites.retain(|name, _| !is_within(name, site)));
     }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// - 1: several coordinators.
 /// - 2: the disposal of a savepoint is recorded before its files are deleted.
 /// - 3: `efctl apply`, and the management of sites. A single coordinator writes these commands when they are first used.
-/// - 4: join tokens that fix labels.
+/// - 4: join tokens that fix labels, and choices about held rows.
 pub const FEATURE_LEVEL: u32 = 4;
 
 /// Maximum number of coordinators. More voters make every commit slower.

@@ -121,7 +121,7 @@ pub struct BridgeSourceOptions {
     /// `'watermark.max-behind'` of the table at the sites. `None`: the default. 0: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_behind_ms: Option<u64>,
-    /// `None`: the rows have no known event time, so those that a restored site sends again are not recognised.
+    /// `None`: the rows have no known event time, so only offsets can show which a restored site sends again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row_time: Option<BridgeRowTime>,
     /// The sites' watermarks are readings of their clocks, so one that is ahead of the parent's clock is wrong.
@@ -150,6 +150,13 @@ pub struct BridgeRowTime {
     pub zone: Option<String>,
     /// If the rows are partial aggregates: the greatest length of their window slices.
     pub slice_ms: Option<i64>,
+}
+
+impl BridgeRowTime {
+    /// Whether the column is the start or the end of the window or slice that the row is the result of.
+    pub fn is_window_bound(&self) -> bool {
+        self.offset_ms != 0 || self.slice_ms.is_some()
+    }
 }
 
 /// A job's policy for when a child site no longer has rows that the job has not yet read (the option `'on-gap'`).

@@ -227,7 +227,7 @@ message!(RowSample as Sample { rows, skipped, result: optional(nested) });
 message!(SubtaskStall as Obstacle { kind: known, what, since_ms, is_state_store });
 message!(LaggingSite as WaitsFor { site, away_since_ms, behind_ms, age_ms });
 message!(SiteAbsence as Absence { site, since_ms, let_go, joined, late_rows, slow_clock, rewind: optional(nested) });
-message!(SiteRewind as Rewind { is_new_disk, arrived_ms, has_positions });
+message!(SiteRewind as Rewind { is_new_disk, arrived_ms });
 message!(SinkBacklog as Backlog { rows, bytes, since_ms, limit_bytes, free_bytes, dropped_rows, rows_per_hour, bytes_per_hour });
 
 /// Converts a sink's backlog to the control API's protobuf message.
@@ -347,6 +347,7 @@ impl From<&CoordinatorMessage> for wire::Order {
                 site_connected,
                 drains,
                 omittable_heartbeats,
+                held_rows_choices,
             } => order::Body::Welcome(wire::Welcome {
                 heartbeat_interval_ms: *heartbeat_interval_ms,
                 heartbeat_timeout_ms: *heartbeat_timeout_ms,
@@ -355,6 +356,7 @@ impl From<&CoordinatorMessage> for wire::Order {
                 site_connected: *site_connected,
                 drains: *drains,
                 omittable_heartbeats: *omittable_heartbeats,
+                held_rows_choices: held_rows_choices.clone(),
             }),
             CoordinatorMessageBody::Refused(error) => order::Body::Refused(error.into()),
             CoordinatorMessageBody::Prefetch(request) => order::Body::Prefetch(request.as_ref().into()),
@@ -380,6 +382,7 @@ impl TryFrom<wire::Order> for CoordinatorMessage {
                 site_connected: welcome.site_connected,
                 drains: welcome.drains,
                 omittable_heartbeats: welcome.omittable_heartbeats,
+                held_rows_choices: welcome.held_rows_choices,
             },
             order::Body::Refused(fault) => CoordinatorMessageBody::Refused(nested(fault, "refused")?),
             order::Body::Prefetch(request) => CoordinatorMessageBody::Prefetch(Box::new(nested(request, "prefetch")?)),

@@ -1,6 +1,6 @@
 //! A gateway's disk is cloned, or restored from an old image.
 
-use ef_tests::fleet::jobs::await_site;
+use ef_tests::fleet::jobs::{await_held_rows, await_site};
 use ef_tests::fleet::station::{ALARMS, HISTORY, PumpStation, copy_directory, read_table};
 use ef_tests::wait::{self, PATIENCE};
 use std::io::Write;
@@ -63,7 +63,7 @@ fn restore_gateway(station: &mut PumpStation) {
 }
 
 /// Sends files of `seq, pump, ts` through this query, and restores the gateway to before the second.
-fn check_restore(query: &str) {
+fn check_restore(query: &str, after_restore: impl Fn(&PumpStation)) {
     let mut station = PumpStation::start();
     let table = "CREATE TABLE lines (seq BIGINT, pump INT, ts TIMESTAMP(3), now AS PROCTIME(), WATERMARK FOR ts AS ts)
         WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '50 ms', 'tier' = 'gateway',
@@ -95,6 +95,7 @@ fn check_restore(query: &str) {
     station.gateway.kill();
     write_file(&mut station, "b", 30);
     restore_gateway(&mut station);
+    after_restore(&station);
     station.await_all_readings(&station.cloud, "history");
     write_file(&mut station, "c", 40);
     station.await_all_readings(&station.cloud, "history");
@@ -102,12 +103,19 @@ fn check_restore(query: &str) {
 
 #[test]
 fn results_of_over_in_processing_time_arrive_once_from_an_old_image() {
-    check_restore("SELECT seq, CAST(NULL AS TIMESTAMP(3)), COUNT(*) OVER (PARTITION BY pump ORDER BY now) FROM lines");
+    check_restore(
+        "SELECT seq, CAST(NULL AS TIMESTAMP(3)), COUNT(*) OVER (PARTITION BY pump ORDER BY now) FROM lines",
+        |_| {},
+    );
 }
 
 #[test]
-fn results_of_over_in_event_time_arrive_once_from_an_old_image() {
-    check_restore("SELECT seq, ts, COUNT(*) OVER (PARTITION BY pump ORDER BY ts) FROM lines");
+fn old_results_of_over_in_event_time_are_held_and_newer_ones_survive_dropping_them() {
+    check_restore("SELECT seq, ts, COUNT(*) OVER (PARTITION BY pump ORDER BY ts) FROM lines", |station| {
+        let code = await_held_rows(&station.cloud, "those up to event time 2026-03-14 06:00:29");
+        assert_eq!(read_table(&station.cloud, "history").len(), 20);
+        station.cloud.ctl.efctl(&["set", "site", "g", "--drop-held", &code]).success();
+    });
 }
 
 #[test]

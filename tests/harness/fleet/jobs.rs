@@ -79,6 +79,14 @@ pub fn await_rows(what: &str, path: &Path, rows: usize) {
     assert!(all, "{what}: {seen} of {rows} rows are in {}", path.display());
 }
 
+/// Waits until `efctl why` has these words about held rows, and returns the code that follows them.
+#[track_caller]
+pub fn await_held_rows(cloud: &ServeProcess, words: &str) -> String {
+    let printed = cloud.ctl.await_finding(words);
+    let code = printed.split_once(words).and_then(|(_, rest)| rest.split_once("--count-held ")?.1.split_once('`'));
+    code.unwrap_or_else(|| panic!("no code in: {printed}")).0.to_owned()
+}
+
 /// The site's row in `efctl get sites`.
 pub fn listed(cloud: &ServeProcess, site: &str) -> Option<Value> {
     cloud.ctl.try_json(&["get", "sites", site])

@@ -2,6 +2,7 @@
 
 mod cold_stores;
 mod faults;
+mod held_rows;
 mod late_joiners;
 mod long_outages;
 mod missing_sites;

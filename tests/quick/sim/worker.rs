@@ -274,7 +274,7 @@ impl SimCluster {
                     self.send_to_worker(worker, 0, SimWorkerEvent::Heartbeat { link });
                     None
                 }
-                Action::Sites { .. } | Action::DeleteJobs(_) => None,
+                Action::Sites { .. } | Action::ChooseHeldRows(_) | Action::DeleteJobs(_) => None,
                 Action::Prefetch(request) => Some(Step::Prefetched { job: request.job, epoch: request.epoch }),
                 Action::Hangup(why) => {
                     note!(self, "w{worker} hangs up: {why}");

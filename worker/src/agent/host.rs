@@ -313,6 +313,8 @@ impl<'a> HostLoop<'a> {
 
             Action::Welcomed { heartbeat_interval_ms } => self.on_coordinator_welcome(heartbeat_interval_ms),
             Action::Sites { deleted, connected } => self.agent_context.bridges.hear_of_sites(deleted, connected),
+            Action::ChooseHeldRows(_) if !CLUSTER => {}
+            Action::ChooseHeldRows(choices) => self.agent_context.bridges.set_held_rows_choices(&choices),
             Action::DeleteJobs(jobs) => delete_job_directories(self.data_dir.durable.clone(), jobs).await,
             Action::Prefetch(request) => {
                 // Jobs move only between the workers of a cluster, so a standalone binary omits this code.

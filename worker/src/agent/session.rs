@@ -26,6 +26,7 @@ mod tests;
 
 use deployment::TrackedDeployment;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId};
 use ef_proto::rpc::{
     self, AgentCommand, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, PrefetchRequest, WorkerHello,
@@ -81,6 +82,8 @@ pub enum Action {
         deleted: Vec<String>,
         connected: bool,
     },
+    /// Pass on what users have chosen for the held rows of restored sites.
+    ChooseHeldRows(Vec<String>),
     /// Delete the connector data of these jobs: they have no tasks on this worker and will never resume.
     DeleteJobs(Vec<String>),
     /// Close the stream to the coordinator and reconnect.
@@ -307,6 +310,7 @@ impl CoordinatorSession {
                 site_connected,
                 drains,
                 omittable_heartbeats,
+                held_rows_choices,
                 ..
             } => {
                 self.coordinator_supports_drain = drains;
@@ -319,6 +323,9 @@ impl CoordinatorSession {
                     self.deleted_sites = deleted_sites.clone();
                     self.is_any_site_connected = site_connected;
                     actions.push(Action::Sites { deleted: deleted_sites, connected: site_connected });
+                }
+                if CLUSTER && !held_rows_choices.is_empty() {
+                    actions.push(Action::ChooseHeldRows(held_rows_choices));
                 }
 
                 // Do not delete the data of jobs whose tasks are still stopping; the coordinator sends a separate `End`

@@ -237,7 +237,7 @@ enum RemoteCommand {
     Upgrade(upgrade::UpgradeArgs),
     /// Change the labels of a site
     Label(site_settings::LabelArgs),
-    /// Change the log level or the disk budget of a site
+    /// Change a site's log level or disk budget, or decide on its held rows
     Set(site_settings::SetArgs),
     /// Delete a job, savepoint, worker, coordinator, site, release, member, token or context
     Delete(delete::DeleteArgs),

@@ -1,10 +1,12 @@
 //! `efctl label site` and `efctl set site`: settings that override a site's flags. An offline site gets them when it reconnects.
+//! `efctl set site` also chooses what becomes of the rows that are held after a site's restore.
 
 use super::exit::Exit;
 use super::format::OutputArgs;
 use super::session::CliSession;
 use super::wait::dry;
 use ef_client::show::human;
+use ef_proto::connector::{HeldRowsAction, HeldRowsChoice, HeldRowsCode};
 use ef_proto::wire::generated::control::{ConfigureSiteRequest, SiteSettings};
 
 #[derive(clap::Args)]
@@ -40,6 +42,12 @@ pub struct SetArgs {
     /// The disk budget, such as 10GiB or 50%, or `default` for the site's own --disk. The site restarts with it
     #[arg(long, value_name = "SIZE|SHARE", value_parser = disk)]
     disk: Option<String>,
+    /// Count the held rows of a restored site, although they may be repeats. `efctl why` shows the code
+    #[arg(long, value_name = "CODE", value_parser = parse_code, conflicts_with_all = ["log_level", "disk"])]
+    count_held: Vec<HeldRowsCode>,
+    /// Drop the held rows that this code lists, although they may be new. They count as lost rows
+    #[arg(long, value_name = "CODE", value_parser = parse_code, conflicts_with_all = ["log_level", "disk"])]
+    drop_held: Vec<HeldRowsCode>,
 }
 
 /// The value that returns a setting to the site's own.
@@ -55,6 +63,10 @@ fn disk(text: &str) -> Result<String, String> {
     }
 }
 
+fn parse_code(text: &str) -> Result<HeldRowsCode, String> {
+    text.parse::<HeldRowsCode>().map_err(|error| error.message)
+}
+
 pub async fn label(args: LabelArgs, session: &mut CliSession) -> Result<(), Exit> {
     let mut request = ConfigureSiteRequest::default();
     for text in &args.labels {
@@ -68,6 +80,10 @@ pub async fn label(args: LabelArgs, session: &mut CliSession) -> Result<(), Exit
 }
 
 pub async fn set(args: SetArgs, session: &mut CliSession) -> Result<(), Exit> {
+    if !args.count_held.is_empty() || !args.drop_held.is_empty() {
+        return choose_held_rows(args, session).await;
+    }
+
     let [log_level, disk] = [args.log_level, args.disk]
         .map(|value| value.map(|value| if value == DEFAULT { String::new() } else { value }));
     let dry_run = args.target.dry_run || (log_level.is_none() && disk.is_none());
@@ -77,6 +93,21 @@ pub async fn set(args: SetArgs, session: &mut CliSession) -> Result<(), Exit> {
         session,
     )
     .await
+}
+
+async fn choose_held_rows(args: SetArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let SiteTarget { site, dry_run, output, .. } = args.target;
+    session.format = output.format;
+
+    let dropped = args.drop_held.into_iter().map(|code| HeldRowsChoice { action: HeldRowsAction::Drop, code });
+    let counted = args.count_held.into_iter().map(|code| HeldRowsChoice { action: HeldRowsAction::Count, code });
+    let held_rows_choices = dropped.chain(counted).map(|choice| choice.to_string()).collect();
+    let request = ConfigureSiteRequest { site: site.clone(), dry_run, held_rows_choices, ..Default::default() };
+    let settings = session.client.configure_site(request).await?;
+    session.print_result(&settings)?;
+
+    let site = human::line(&site);
+    session.line(format_args!("site {site}: choice stored{}; `efctl why` shows if rows are still held", dry(dry_run)))
 }
 
 async fn configure(target: SiteTarget, request: ConfigureSiteRequest, session: &mut CliSession) -> Result<(), Exit> {

@@ -103,7 +103,7 @@ pub fn assert_proposals_are_supported(effects: &[LeaderEffect], meta: &ClusterMe
         // A single coordinator may use the management commands, and record a job's losses, at any feature level.
         let is_only_coordinator = meta.group.members.is_empty();
         let is_supported = command.feature_level() <= meta.group.feature_level()
-            || (is_only_coordinator && command.feature_level() == MANAGEMENT_FEATURE_LEVEL)
+            || (is_only_coordinator && command.feature_level() >= MANAGEMENT_FEATURE_LEVEL)
             || (is_only_coordinator && matches!(command, MetaCommand::Totals { .. }))
             || matches!(command, MetaCommand::Group(_));
         assert!(is_supported, "another coordinator could not apply {command:?}");

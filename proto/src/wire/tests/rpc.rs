@@ -198,7 +198,6 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
             slow_clock: g.flag(),
             rewind: g.option(|g| crate::rpc::SiteRewind {
                 is_new_disk: g.flag(),
-                has_positions: g.flag(),
                 arrived_ms: g.option(RandomPlanGenerator::signed),
             }),
             late_rows: g.number(),
@@ -253,6 +252,7 @@ fn order(g: &mut RandomPlanGenerator) -> CoordinatorMessage {
             deleted_sites: g.list(3, RandomPlanGenerator::text),
             ended_jobs: g.list(3, RandomPlanGenerator::text),
             site_connected: g.flag(),
+            held_rows_choices: g.list(3, RandomPlanGenerator::text),
             drains: g.flag(),
             omittable_heartbeats: g.flag().into(),
         },

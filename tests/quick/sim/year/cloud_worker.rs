@@ -11,8 +11,8 @@ use ef_proto::plan::{AggregationPhase, OperatorKind, Plan};
 use ef_proto::rpc::{self, DeployRequest, SiteAbsence, SiteRewind, SubtaskLoad, WorkerLoad};
 use ef_worker::connector::PollResult;
 use ef_worker::connector::bridge_rules::above::{
-    BridgeReceiver, Event, LogRewrite, ReplayFilter, SiteCursor, SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks,
-    choose_next_site,
+    BridgeReceiver, Event, LogRewrite, ReplayFilter, RowVerdict, SiteCursor, SiteLinkStatus, SiteTimeSnapshot,
+    SiteWatermarks, choose_next_site,
 };
 use ef_worker::connector::bridge_rules::below::SiteEventTime;
 use ef_worker::time::{WatermarkChange, WatermarkMerger};
@@ -221,7 +221,7 @@ impl SimCloudDeployment {
         let source = &mut self.sources[at];
         for (site, rewrite) in source.receiver.take_rewrites() {
             let arrived_ms = source.replays.get_mut(site).and_then(ReplayFilter::expect_replay);
-            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions: false });
+            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms });
             source.rewind = Some(SiteAbsence { site: site.clone(), since_ms: now, rewind, ..SiteAbsence::default() });
         }
         let site = choose_next_site(&source.receiver, &source.lanes, &source.marks, &source.last)?.clone();
@@ -235,12 +235,25 @@ impl SimCloudDeployment {
     }
 
     /// Passes a record through its site's filter of repeated rows. The record's number stands for the hash of its row.
-    pub fn is_repeat(&mut self, at: usize, site: &str, number: usize, record: &SimSiteRecord) -> bool {
+    /// For a row that the filter cannot decide, the user chooses at once, and knows whether it `has_arrived`.
+    pub fn is_repeat(
+        &mut self,
+        at: usize,
+        site: &str,
+        number: usize,
+        record: &SimSiteRecord,
+        has_arrived: bool,
+    ) -> bool {
         let filter = self.sources[at].replays.entry(site.into()).or_default();
-        let is_repeat = record.is_row && filter.check_and_consume_repeat(record.time_ms, number as u32);
+        let is_repeat = record.is_row
+            && match filter.judge_row(Some(record.time_ms), number as u32, false) {
+                RowVerdict::New => false,
+                RowVerdict::Repeat => true,
+                RowVerdict::Undecided => has_arrived,
+            };
         let until_ms = filter.advance_watermark(record.says.watermark.map(|watermark| watermark - 1));
         if record.is_row && !is_repeat && Some(record.time_ms) > until_ms {
-            filter.remember_rows([(record.time_ms, number as u32)].into_iter(), 8, None);
+            filter.remember_rows([(record.time_ms, number as u32)].into_iter(), 8);
         }
         is_repeat && self.bug != YearInjectedBug::CountsRepeats
     }

@@ -476,7 +476,8 @@ impl SimFleet {
                 let Some((chunk, _, taken)) = above.sources[at].receiver.take_chunk(&site) else { continue };
                 let number = u64::from_le_bytes(chunk.bytes[..].try_into().expect("eight bytes")) as usize;
                 let record = self.records[number];
-                let is_repeat = above.is_repeat(at, &site, number, &record);
+                let has_arrived = self.totals.fates.get(number).is_some_and(Option::is_some);
+                let is_repeat = above.is_repeat(at, &site, number, &record, has_arrived);
                 let fate = (record.is_row && !is_repeat).then(|| self.totals.add(number, record.time_ms));
                 above.late += u64::from(fate == Some(Ok(SimRowOutcome::Late)));
                 above.hear(at, &site, (u64::from(record.is_row), record.says), now, &mut self.totals);
@@ -485,18 +486,17 @@ impl SimFleet {
                 if let Some(fate) = fate {
                     self.check_fate(&site, &record, fate)?;
                 } else if is_repeat {
-                    self.check_repeat(&site, number, &record)?;
+                    self.check_repeat(&site, has_arrived)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// A row that is dropped as a repeat must have arrived before, or be out of order, which the event about the restore
-    /// declares as a loss.
-    fn check_repeat(&mut self, site: &str, number: usize, record: &SimSiteRecord) -> YearCheckResult {
+    /// A row that is dropped as a repeat must have arrived before.
+    fn check_repeat(&mut self, site: &str, has_arrived: bool) -> YearCheckResult {
         self.stats.repeats += 1;
-        if self.totals.lose(number).is_err() || record.may_be_late || record.time_ms <= self.ahead_ms {
+        if has_arrived {
             return Ok(());
         }
         let at = self.places.iter().position(|place| place.name == site);

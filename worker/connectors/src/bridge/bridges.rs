@@ -12,7 +12,7 @@ use super::{KEEPALIVE, KEEPALIVE_SENDER, KEEPALIVE_TIMEOUT};
 use crate::error::causes;
 use crate::metrics::OperatorMetrics;
 use crate::sync::lock;
-use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
+use ef_proto::connector::{BRIDGE_MESSAGE_BYTES_MAX, HeldRowsChoice};
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Up};
@@ -185,6 +185,16 @@ impl BridgeRegistry {
         }
     }
 
+    /// Passes the users' choices about held rows to the sources. One that this release does not know decides nothing.
+    pub fn set_held_rows_choices(&self, choices: &[String]) {
+        let mut sources = self.sources.lock_sources();
+        sources.choices = Arc::new(choices.iter().filter_map(|text| text.parse().ok()).collect());
+
+        for hub in sources.hubs.values() {
+            sources.share_site_status(hub);
+        }
+    }
+
     /// Whether a child site, or one of its ancestors, has been deleted.
     pub fn is_deleted(&self, site: &str) -> bool {
         let sources = self.sources.lock_sources();
@@ -246,6 +256,7 @@ struct RegisteredSources {
     /// The broadcast tables that this process publishes, by the name of their stream.
     tables: BTreeMap<String, TablePublication>,
     deleted_sites: Arc<BTreeSet<String>>,
+    choices: Arc<Vec<HeldRowsChoice>>,
     /// At least one child site is connected.
     is_any_site_connected: bool,
 }
@@ -260,6 +271,7 @@ impl RegisteredSources {
     fn share_site_status(&self, hub: &SharedReceiverHub) {
         let mut hub = lock(hub);
         hub.deleted_sites = self.deleted_sites.clone();
+        hub.choices = self.choices.clone();
         hub.is_any_site_connected = self.is_any_site_connected;
     }
 }

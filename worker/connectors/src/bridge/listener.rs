@@ -4,17 +4,19 @@
 //! A session is one gRPC call of a site. On it, the site sends a Hello and then chunks of rows (`Up`), and receives
 //! answers such as acknowledgements (`Down`). The sessions and the task share one [`ReceiverHub`] behind a lock.
 
+use super::held_rows::HeldRows;
 use super::receiver::{Action, BridgeReceiver, Event, ReceivedChunk};
 use super::token::BridgeToken;
 use super::{KEEPALIVE_RECEIVER, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
 use crate::error::{Error, ErrorCode, ErrorContext as _, Result, causes};
 use crate::journal;
 use crate::sync::lock;
-use ef_proto::connector::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeSourceOptions};
+use ef_proto::connector::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeSourceOptions, HeldRowsChoice};
+use ef_proto::rpc::InputWarning;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::up::Body;
-use ef_proto::wire::generated::bridge::{Down, Up};
+use ef_proto::wire::generated::bridge::{Down, Hello, Up};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -42,6 +44,10 @@ pub struct ReceiverHub {
     pub deleted_sites: Arc<BTreeSet<String>>,
     /// Whether any child site is connected to this site's coordinator, even one that feeds another source.
     pub is_any_site_connected: bool,
+    /// What users have chosen for held rows, of any stream.
+    pub choices: Arc<Vec<HeldRowsChoice>>,
+    /// The sites whose streams are refused until the user has chosen.
+    held_rows: BTreeMap<String, HeldRows>,
     /// Sites that do not, or no longer, belong to the job.
     excluded_sites: BTreeSet<String>,
     on_gap: BridgeGapPolicy,
@@ -83,6 +89,8 @@ impl ReceiverHub {
             failure: None,
             deleted_sites: Arc::default(),
             is_any_site_connected: false,
+            choices: Arc::default(),
+            held_rows: BTreeMap::new(),
             excluded_sites: options.excluded.iter().cloned().collect(),
             on_gap: options.on_gap,
             stream: options.stream.clone(),
@@ -125,15 +133,20 @@ impl ReceiverHub {
     }
 
     /// Whether the child site will not return: it is disconnected, and it or one of its ancestors was deleted or does
-    /// not belong to the job.
+    /// not belong to the job. A site that has left the job returns for its held rows.
     pub fn is_site_removed(&self, site: &str) -> bool {
-        if self.receiver.is_connected(site) {
-            return false;
-        }
+        let has_left = !self.held_rows.contains_key(site) && self.is_offline_and_listed(site, &self.excluded_sites);
+        has_left || self.is_site_deleted(site)
+    }
 
+    pub fn is_site_deleted(&self, site: &str) -> bool {
+        self.is_offline_and_listed(site, &self.deleted_sites)
+    }
+
+    fn is_offline_and_listed(&self, site: &str, names: &BTreeSet<String>) -> bool {
         // Site names are paths: `plant-a` is the parent of `plant-a/line-3`.
         let ancestors = site.match_indices('/').map(|(end, _)| &site[..end]);
-        ancestors.chain([site]).any(|name| self.deleted_sites.contains(name) || self.excluded_sites.contains(name))
+        !self.receiver.is_connected(site) && ancestors.chain([site]).any(|name| names.contains(name))
     }
 
     /// Returns the id of a new session. If the source has ended, the session is closed at once.
@@ -163,6 +176,40 @@ impl ReceiverHub {
         }
     }
 
+    /// Puts back the site's last chunk, and refuses its stream until the user has chosen.
+    pub fn hold_last_chunk(&mut self, site: &str, mut held: HeldRows) {
+        held.code.end = held.code.end.max(self.receiver.find_log_end(site).unwrap_or(0));
+        self.reject_last_chunk(site, &held.explain_refusal(site));
+        self.held_rows.insert(site.to_owned(), held);
+    }
+
+    pub fn list_held_rows(&self) -> impl Iterator<Item = InputWarning> {
+        let waiting =
+            self.held_rows.iter().filter(|(site, held)| !held.is_decided(&self.choices) && !self.is_site_deleted(site));
+        waiting.map(|(site, held)| held.to_warning(site))
+    }
+
+    /// A site whose rows are held is refused before it sends any, so that its retries cost little traffic.
+    fn handle_hello(&mut self, session: u64, hello: Hello) {
+        let (site, log_end) = (hello.site.clone(), hello.end);
+        let mut actions = self.receiver.step(Event::Hello { session, hello });
+
+        let is_resume = |action: &Action| matches!(action, Action::Reply { answer: Answer::Resume(_), .. });
+        if actions.iter().any(is_resume)
+            && let Some(mut held) = self.held_rows.remove(&site)
+            && let Some(cursor) = self.receiver.find_cursor(&site)
+            && held.applies_at(cursor)
+            && !held.is_decided(&self.choices)
+        {
+            held.code.end = log_end.max(held.chunk_end);
+            actions.retain(|action| !is_resume(action));
+            self.close_session(session, Status::failed_precondition(held.explain_refusal(&site)));
+            self.step(Event::Disconnected { session });
+            self.held_rows.insert(site, held);
+        }
+        self.execute_actions(actions);
+    }
+
     /// Ends the current gRPC calls of all sites, and rejects future ones, with this reason.
     pub fn shut_down(&mut self, reason: &'static str) {
         self.shutdown_reason = Some(reason);
@@ -186,7 +233,10 @@ impl ReceiverHub {
                 self.close_session(session, Status::failed_precondition(reason));
                 return Ok(());
             }
-            Some(Body::Hello(hello)) => Event::Hello { session, hello },
+            Some(Body::Hello(hello)) => {
+                self.handle_hello(session, hello);
+                return Ok(());
+            }
             Some(Body::Chunk(bytes)) => {
                 let (first, count, _) =
                     journal::parse_chunk(&bytes).ok_or("the site has sent a chunk that is damaged")?;

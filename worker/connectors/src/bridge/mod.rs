@@ -15,8 +15,8 @@
 //! - [`receiver`] decides what to accept and acknowledge, without I/O. `listener` and `source` drive it.
 //! - [`site_watermarks`] and [`absence`] decide which sites event time waits for, and how long. [`slow_clock`]
 //!   recognises a site whose clock is far in the past.
-//! - [`replay`] and `replay_rows` recognise the rows that a restored site sends again; [`source_positions`] does so
-//!   by their offsets in files and Kafka.
+//! - `replay_rows` drops the rows that a restored site sends again. [`replay`] recognises them by their event time, and
+//!   [`source_positions`] by their offsets in files and Kafka. [`held_rows`] are those that neither decides.
 //!
 //! [`history`] lets both ends detect a rewritten log, and [`BridgeRegistry`] connects ends that have no address of
 //! their own. [`broadcast`] carries tables the other way, over the same service.
@@ -28,6 +28,7 @@ mod bucket;
 mod columns;
 mod connector;
 mod dropped;
+mod held_rows;
 mod history;
 mod identity;
 mod listener;
@@ -62,7 +63,7 @@ pub mod rules {
     pub mod above {
         pub use super::super::read_order::choose_next_site;
         pub use super::super::receiver::{Action, BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
-        pub use super::super::replay::ReplayFilter;
+        pub use super::super::replay::{ReplayFilter, RowVerdict};
         pub use super::super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
         pub use super::super::slow_clock::limit_clock_watermark;
     }

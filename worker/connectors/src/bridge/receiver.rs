@@ -174,6 +174,16 @@ impl BridgeReceiver {
         self.sites.iter().map(|(name, site)| (name, &site.cursor))
     }
 
+    pub fn find_cursor(&self, site: &str) -> Option<&SiteCursor> {
+        self.sites.get(site).map(|site| &site.cursor)
+    }
+
+    /// The end of the records that a connected site is known to have.
+    pub fn find_log_end(&self, site: &str) -> Option<u64> {
+        let session = self.sites.get(site)?.session.as_ref()?;
+        Some(session.end.max(session.received_end.unwrap_or(0)))
+    }
+
     /// Returns the sites that have rewritten records which were already read, once for each time. Must be called before
     /// [`BridgeReceiver::take_chunk`], because the next chunk may repeat rows.
     pub fn take_rewrites(&mut self) -> impl Iterator<Item = (&String, LogRewrite)> {

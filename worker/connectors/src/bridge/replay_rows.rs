@@ -1,10 +1,10 @@
-//! Drops the rows that a child site sends a second time after it was restored from an old disk.
+//! Decides what becomes of the rows of a child site that was restored from an old disk, and may send some of them again.
 //!
-//! Rows with event time are checked against a [`ReplayFilter`], which knows the time up to which all rows have arrived,
-//! and the hashes of later ones. Rows may also come in runs: consecutive rows that are labelled with their offsets in the
-//! site's file or Kafka partition. A row with both is dropped only if its offset does not prove that it is new.
+//! There are two kinds of evidence: the rows' event time ([`ReplayFilter`]), and their offsets in the site's file or Kafka
+//! partition ([`ArrivedPositions`]). Repeats are dropped, and new rows pass. A chunk with a row that neither decides is
+//! held: it changes no state, and stays at the site until the user has chosen.
 
-use super::replay::{AHEAD_MS, ReplayFilter};
+use super::replay::{AHEAD_MS, ReplayFilter, RowVerdict};
 use super::source_positions::{ArrivedPositions, SourceRun};
 use crate::error::{ErrorContext, Result};
 use crate::time::WindowTimeZone;
@@ -12,7 +12,8 @@ use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch};
 use arrow_schema::{DataType, TimeUnit};
 use arrow_select::filter::filter_record_batch;
 use ef_columns::keys::{as_i64, hash_rows};
-use ef_proto::connector::BridgeRowTime;
+use ef_proto::connector::{BridgeRowTime, HeldRowsAction};
+use serde::{Deserialize, Serialize};
 
 /// Number of row hashes that the sites of a source share, and the least that each gets. Every checkpoint stores them,
 /// with about 30 bytes each.
@@ -24,103 +25,207 @@ const SITE_HASHES_MIN: usize = 8;
 const SHARED_PARTITIONS_MAX: usize = 8192;
 const SITE_PARTITIONS_MIN: usize = 32;
 
+/// The evidence on the rows that have arrived from one site. Part of the source's checkpoints.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SiteEvidence {
+    #[serde(default, rename = "replay", skip_serializing_if = "Option::is_none")]
+    times: Option<ReplayFilter>,
+    #[serde(default, rename = "arrived", skip_serializing_if = "Option::is_none")]
+    positions: Option<ArrivedPositions>,
+    /// Whether rows have arrived that `positions` does not cover. None: an earlier release did not record it.
+    #[serde(default)]
+    has_untraced_rows: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restore: Option<SiteRestore>,
+}
+
+/// The latest restore of a site from which rows had arrived.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct SiteRestore {
+    /// Tells it from other restores, so that no choice applies to two.
+    id: u64,
+    /// The times of the earlier rows were recorded.
+    has_times: bool,
+    /// An unknown position does not prove that a row is new.
+    has_untraced_rows: bool,
+    /// The user has chosen to count all undecided rows.
+    is_counted: bool,
+}
+
+impl Default for SiteEvidence {
+    fn default() -> SiteEvidence {
+        SiteEvidence { times: None, positions: None, has_untraced_rows: Some(false), restore: None }
+    }
+}
+
+impl SiteEvidence {
+    /// Completes what a checkpoint has stored. `has_row_time`: the rows of the job's present SQL have a known event time.
+    pub fn reopen(mut self, has_row_time: bool) -> SiteEvidence {
+        self.times = self.times.filter(|_| has_row_time);
+        if let Some(restore) = &mut self.restore {
+            restore.has_times &= has_row_time;
+        }
+        if self.has_untraced_rows.is_some() {
+            return self;
+        }
+
+        let positions = self.positions.as_ref();
+        let has_untraced_rows = positions.is_none_or(|positions| positions.count_partitions() >= SITE_PARTITIONS_MIN);
+        let has_times = self.times.as_ref().is_some_and(|times| times.newest_repeat_ms().is_some());
+        let is_replaying = has_times || positions.is_some_and(ArrivedPositions::is_replaying);
+        SiteEvidence {
+            has_untraced_rows: Some(has_untraced_rows),
+            restore: is_replaying.then(|| SiteRestore {
+                has_times,
+                has_untraced_rows: has_times,
+                ..Default::default()
+            }),
+            ..self
+        }
+    }
+
+    /// Records that the site was restored. Returns the time that its watermark had passed, if known.
+    pub fn expect_replay(&mut self, restore_id: u64) -> Option<i64> {
+        self.restore = self.has_rows().then_some(SiteRestore {
+            id: restore_id,
+            has_times: self.times.is_some(),
+            has_untraced_rows: self.has_untraced_rows != Some(false),
+            is_counted: false,
+        });
+
+        if let Some(positions) = &mut self.positions {
+            positions.expect_replay();
+        }
+        self.times.as_mut().and_then(ReplayFilter::expect_replay)
+    }
+
+    /// The id of the site's latest restore, if it may repeat rows.
+    pub fn restore_id(&self) -> Option<u64> {
+        self.restore.map(|restore| restore.id)
+    }
+
+    /// The time after which the site's rows are new, if that is known.
+    pub fn newest_repeat_ms(&self) -> Option<i64> {
+        self.restore.filter(|restore| restore.has_times).and(self.times.as_ref())?.newest_repeat_ms()
+    }
+
+    fn has_rows(&self) -> bool {
+        self.has_untraced_rows != Some(false) || self.positions.is_some()
+    }
+
+    /// Records the positions of a chunk's rows. None: it has none, or they cannot be matched to the rows, for example
+    /// because a part of the chunk was skipped.
+    fn judge_by_positions(&mut self, chunk: &SiteChunk<'_>) -> Option<PositionVerdicts> {
+        let row_count = chunk.batch.num_rows();
+        if row_count == 0 {
+            return None;
+        }
+        if chunk.runs.iter().map(|run| run.rows).fold(0, u64::saturating_add) != row_count as u64 {
+            self.has_untraced_rows = Some(true);
+            return None;
+        }
+
+        let arrived = self.positions.get_or_insert_default();
+        let capacity = (SHARED_PARTITIONS_MAX / chunk.site_count.max(1)).max(SITE_PARTITIONS_MIN);
+        let mut verdicts = PositionVerdicts { rows: Vec::with_capacity(row_count), is_exact: true };
+        for run in chunk.runs {
+            let is_ambiguous = arrived.is_ambiguous(run);
+            verdicts.is_exact &= arrived.can_record_exactly(run, capacity);
+            let repeated = arrived.record_run_and_count_repeats(run, capacity);
+            let rest = if is_ambiguous { RowVerdict::Undecided } else { RowVerdict::New };
+            verdicts.rows.extend((0..run.rows).map(|row| if row < repeated { RowVerdict::Repeat } else { rest }));
+
+            // The run has replaced what was known about its partition.
+            if is_ambiguous && let Some(restore) = &mut self.restore {
+                restore.has_untraced_rows = true;
+            }
+        }
+
+        if !verdicts.is_exact {
+            self.has_untraced_rows = Some(true);
+        }
+        Some(verdicts)
+    }
+}
+
 /// What the source positions of a chunk say about its rows.
-pub struct PositionVerdict {
-    pub is_new: Vec<bool>,
-    /// False: positions were forgotten or do not fit, so that rows which have arrived may count as new.
-    is_certain: bool,
+struct PositionVerdicts {
+    rows: Vec<RowVerdict>,
+    /// False: positions were forgotten or do not fit.
+    is_exact: bool,
 }
 
-/// Records the positions of a chunk's rows. None: the runs cannot be matched to the rows, for example because a part of
-/// the chunk was skipped.
-pub fn judge_by_positions(
-    arrived: &mut ArrivedPositions,
-    runs: &[SourceRun],
-    row_count: usize,
-    site_count: usize,
-) -> Option<PositionVerdict> {
-    if runs.iter().map(|run| run.rows).fold(0, u64::saturating_add) != row_count as u64 {
-        return None;
-    }
-
-    let capacity = (SHARED_PARTITIONS_MAX / site_count.max(1)).max(SITE_PARTITIONS_MIN);
-    let mut verdict = PositionVerdict { is_new: Vec::with_capacity(row_count), is_certain: true };
-    for run in runs {
-        verdict.is_certain &= arrived.can_record_exactly(run, capacity);
-        let repeated = arrived.record_run_and_count_repeats(run, capacity);
-        verdict.is_new.extend((0..run.rows).map(|row| row >= repeated));
-    }
-    Some(verdict)
-}
-
-pub fn keep_new_rows(batch: RecordBatch, is_new: Vec<bool>) -> Result<RecordBatch> {
-    if !is_new.contains(&false) {
-        return Ok(batch);
-    }
-    filter_record_batch(&batch, &BooleanArray::from(is_new)).internal(|| "cannot drop a site's repeated rows".into())
+/// The decoded rows of a site's chunk, and what is needed to judge them.
+pub struct SiteChunk<'a> {
+    pub batch: RecordBatch,
+    pub runs: &'a [SourceRun],
+    /// The site's watermark after these rows.
+    pub watermark: Option<i64>,
+    /// What the user has chosen for the undecided rows of this chunk.
+    pub choice: Option<HeldRowsAction>,
+    /// The number of sites that share the source's memory for evidence.
+    pub site_count: usize,
+    pub now_ms: i64,
 }
 
 /// Drops the rows that a child site sends a second time, after it was restored or has lost its disk.
 pub struct RepeatedRowDropper {
-    time: BridgeRowTime,
+    /// None: the rows have no known event time.
+    time: Option<BridgeRowTime>,
     zone: WindowTimeZone,
-    /// Number of rows dropped since the source started.
-    pub dropped: u64,
+    /// The numbers of rows that were dropped since the source started: as repeats, and by the user's choice.
+    pub repeated_rows: u64,
+    pub discarded_rows: u64,
 }
 
 impl RepeatedRowDropper {
-    pub fn new(time: &BridgeRowTime) -> Result<RepeatedRowDropper> {
-        Ok(RepeatedRowDropper {
-            time: time.clone(),
-            zone: WindowTimeZone::from_name(time.zone.as_deref())?,
-            dropped: 0,
-        })
+    pub fn new(time: Option<&BridgeRowTime>) -> Result<RepeatedRowDropper> {
+        let zone = WindowTimeZone::from_name(time.and_then(|time| time.zone.as_deref()))?;
+        Ok(RepeatedRowDropper { time: time.cloned(), zone, repeated_rows: 0, discarded_rows: 0 })
     }
 
-    /// Returns the rows that have not arrived before. `watermark`: the site's, after these rows.
-    pub fn drop_repeated_rows(
-        &mut self,
-        filter: &mut ReplayFilter,
-        batch: RecordBatch,
-        positions: Option<PositionVerdict>,
-        watermark: Option<i64>,
-        site_count: usize,
-        now_ms: i64,
-    ) -> Result<RecordBatch> {
-        let column = batch.column(self.time.column);
-        let ticks_per_ms = match column.data_type() {
-            DataType::Timestamp(TimeUnit::Microsecond, _) => 1_000,
-            DataType::Timestamp(TimeUnit::Nanosecond, _) => 1_000_000,
-            _ => 1,
-        };
+    /// Returns the rows that count. None: the chunk must be held, and `evidence` is unchanged.
+    pub fn select_rows(&mut self, evidence: &mut SiteEvidence, chunk: SiteChunk<'_>) -> Result<Option<RecordBatch>> {
+        let before = evidence.restore.is_some().then(|| evidence.clone());
         let mut widened = Vec::new();
-        let ticks = as_i64(column, &mut widened);
-        let times = RowTimes { column, ticks, ticks_per_ms, offset_ms: self.time.offset_ms };
+        let times = self.time.as_ref().map(|time| RowTimes::new(time, &chunk.batch, &mut widened));
+        let verdicts = judge_rows(evidence, &chunk, times.as_ref())?;
 
-        let mut is_new = mark_new_rows(filter, &batch, &times)?;
-        match positions.filter(|positions| positions.is_certain) {
-            Some(positions) => {
-                let positioned_after_ms = filter.begin_positions();
-                for (row, is_new) in is_new.iter_mut().enumerate() {
-                    *is_new |= positions.is_new[row] && times.time_ms(row) > Some(positioned_after_ms);
-                }
-            }
-            None if batch.num_rows() > 0 => filter.end_positions(),
-            None => {}
+        let count = |wanted: RowVerdict| verdicts.iter().filter(|verdict| **verdict == wanted).count() as u64;
+        let undecided_rows = count(RowVerdict::Undecided);
+        let counts_undecided = evidence.restore.as_mut().is_none_or(|restore| {
+            restore.is_counted |= chunk.choice == Some(HeldRowsAction::Count);
+            restore.is_counted
+        });
+        if let Some(before) = before.filter(|_| undecided_rows > 0 && !counts_undecided && chunk.choice.is_none()) {
+            *evidence = before;
+            return Ok(None);
         }
 
-        let passed_ms = self.find_passed_time_ms(watermark, now_ms);
-        self.record_arrived_rows(filter, &batch, &times, &is_new, passed_ms, site_count)?;
+        let is_counted = |verdict: &RowVerdict| {
+            *verdict == RowVerdict::New || (*verdict == RowVerdict::Undecided && counts_undecided)
+        };
+        let is_new: Vec<bool> = verdicts.iter().map(is_counted).collect();
+        if let (Some(filter), Some(times)) = (&mut evidence.times, &times) {
+            let passed_ms = self.find_passed_time_ms(chunk.watermark, chunk.now_ms);
+            record_arrived_rows(filter, &chunk, times, &is_new, passed_ms)?;
+        }
 
-        self.dropped += is_new.iter().filter(|is_new| !**is_new).count() as u64;
-        keep_new_rows(batch, is_new)
+        self.repeated_rows += count(RowVerdict::Repeat);
+        self.discarded_rows += if counts_undecided { 0 } else { undecided_rows };
+        if !is_new.contains(&false) {
+            return Ok(Some(chunk.batch.clone()));
+        }
+        filter_record_batch(&chunk.batch, &BooleanArray::from(is_new))
+            .map(Some)
+            .internal(|| "cannot drop a site's repeated rows".into())
     }
 
-    /// The local time up to which the watermark shows that all rows have arrived.
+    /// The local time that the watermark has passed.
     fn find_passed_time_ms(&self, watermark: Option<i64>, now_ms: i64) -> Option<i64> {
         let watermark = watermark?;
 
-        // A watermark from a clock that is far ahead would make future rows count as arrived.
+        // A watermark from a clock that is far ahead would make future windows count as closed.
         if watermark > now_ms.saturating_add(AHEAD_MS) {
             return None;
         }
@@ -128,54 +233,85 @@ impl RepeatedRowDropper {
         // Rows at the watermark itself may still come, so only the time before it has passed.
         Some(self.zone.watermark_to_local(watermark.saturating_sub(1)))
     }
-
-    /// Advances the filter to `passed_ms`, and gives it the hashes of the new rows that are later.
-    fn record_arrived_rows(
-        &self,
-        filter: &mut ReplayFilter,
-        batch: &RecordBatch,
-        times: &RowTimes<'_>,
-        is_new: &[bool],
-        passed_ms: Option<i64>,
-        site_count: usize,
-    ) -> Result<()> {
-        let arrived_until_ms = filter.advance_watermark(passed_ms);
-
-        // Rows are nearly in time order, so only the last ones of a batch need hashes.
-        let is_ahead = |row: &usize| is_new[*row] && times.time_ms(*row) > arrived_until_ms;
-        let Some(first) = (0..is_new.len()).find(is_ahead) else { return Ok(()) };
-        let mut hashes = Vec::new();
-        hash_rows(batch.slice(first, is_new.len() - first).columns(), &mut hashes)?;
-        let rows_ahead = (first..is_new.len())
-            .filter(is_ahead)
-            .filter_map(|row| Some((times.time_ms(row)?, hashes[row - first] as u32)));
-
-        // A partial aggregate may come again with other values, so only its time identifies it.
-        let are_partial_aggregates = self.time.slice_ms.is_some();
-        let capacity =
-            if are_partial_aggregates { 0 } else { (SHARED_HASHES_MAX / site_count.max(1)).max(SITE_HASHES_MIN) };
-        let max_lead_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
-        let max_plausible_ms = passed_ms.map(|passed_ms| passed_ms.saturating_add(max_lead_ms));
-        filter.remember_rows(rows_ahead, capacity, max_plausible_ms);
-        Ok(())
-    }
 }
 
-/// Returns for each row whether it arrives for the first time. A row without a time always counts as new.
-fn mark_new_rows(filter: &mut ReplayFilter, batch: &RecordBatch, times: &RowTimes<'_>) -> Result<Vec<bool>> {
-    let mut is_new = vec![true; batch.num_rows()];
-    if !filter.is_replaying() {
-        return Ok(is_new);
+/// Returns the verdict on each row of a chunk, and records its positions.
+fn judge_rows(
+    evidence: &mut SiteEvidence,
+    chunk: &SiteChunk<'_>,
+    times: Option<&RowTimes<'_>>,
+) -> Result<Vec<RowVerdict>> {
+    let row_count = chunk.batch.num_rows();
+    if times.is_some() && evidence.times.is_none() {
+        evidence.times = Some(if evidence.has_rows() { ReplayFilter::default() } else { ReplayFilter::for_new_site() });
+    }
+
+    let by_position = evidence.judge_by_positions(chunk);
+    let mut positioned_after_ms = None;
+    if let Some(filter) = &mut evidence.times {
+        match &by_position {
+            Some(verdicts) if verdicts.is_exact => positioned_after_ms = Some(filter.begin_positions()),
+            _ if row_count > 0 => filter.end_positions(),
+            _ => {}
+        }
+    }
+
+    let Some(restore) = evidence.restore else { return Ok(vec![RowVerdict::New; row_count]) };
+    let mut verdicts = match (&mut evidence.times, times) {
+        (Some(filter), Some(times)) if restore.has_times => judge_by_time(filter, &chunk.batch, times)?,
+        _ => vec![RowVerdict::Undecided; row_count],
+    };
+
+    let is_traced = |row: usize| {
+        let time_ms = times.and_then(|times| times.time_ms(row));
+        !restore.has_untraced_rows || positioned_after_ms.is_some_and(|after_ms| time_ms > Some(after_ms))
+    };
+    for (row, position) in by_position.into_iter().flat_map(|verdicts| verdicts.rows).enumerate() {
+        verdicts[row] = match (position, verdicts[row]) {
+            (RowVerdict::New, _) if is_traced(row) => RowVerdict::New,
+            // The file may have other rows at these offsets now, or the time may come from the site's clock.
+            (RowVerdict::Repeat, RowVerdict::New) => RowVerdict::Undecided,
+            (RowVerdict::Repeat, _) => RowVerdict::Repeat,
+            (RowVerdict::New | RowVerdict::Undecided, by_time) => by_time,
+        };
+    }
+    Ok(verdicts)
+}
+
+fn judge_by_time(filter: &mut ReplayFilter, batch: &RecordBatch, times: &RowTimes<'_>) -> Result<Vec<RowVerdict>> {
+    // A site that has caught up needs no hashes.
+    if times.column.null_count() == 0 && Some(times.find_oldest_ms()) > filter.newest_repeat_ms() {
+        return Ok(vec![RowVerdict::New; batch.num_rows()]);
     }
 
     let mut hashes = Vec::new();
     hash_rows(batch.columns(), &mut hashes)?;
-    for (row, is_new) in is_new.iter_mut().enumerate() {
-        if let Some(time_ms) = times.time_ms(row) {
-            *is_new = !filter.check_and_consume_repeat(time_ms, hashes[row] as u32);
-        }
-    }
-    Ok(is_new)
+    let judge = |row: usize| filter.judge_row(times.time_ms(row), hashes[row] as u32, times.are_windows);
+    Ok((0..batch.num_rows()).map(judge).collect())
+}
+
+/// Advances the filter to `passed_ms`, and gives it the hashes of the new rows that are later.
+fn record_arrived_rows(
+    filter: &mut ReplayFilter,
+    chunk: &SiteChunk<'_>,
+    times: &RowTimes<'_>,
+    is_new: &[bool],
+    passed_ms: Option<i64>,
+) -> Result<()> {
+    filter.record_times(times.find_oldest_ms(), times.column.null_count() > 0);
+    let arrived_until_ms = filter.advance_watermark(passed_ms);
+
+    // Rows are nearly in time order, so only the last ones of a batch need hashes.
+    let is_ahead = |row: &usize| is_new[*row] && times.time_ms(*row) > arrived_until_ms;
+    let Some(first) = (0..is_new.len()).find(is_ahead) else { return Ok(()) };
+    let mut hashes = Vec::new();
+    hash_rows(chunk.batch.slice(first, is_new.len() - first).columns(), &mut hashes)?;
+    let rows_ahead = (first..is_new.len())
+        .filter(is_ahead)
+        .filter_map(|row| Some((times.time_ms(row)?, hashes[row - first] as u32)));
+
+    filter.remember_rows(rows_ahead, (SHARED_HASHES_MAX / chunk.site_count.max(1)).max(SITE_HASHES_MIN));
+    Ok(())
 }
 
 /// The event times of a batch's rows.
@@ -184,122 +320,36 @@ struct RowTimes<'a> {
     ticks: &'a [i64],
     ticks_per_ms: i64,
     offset_ms: i64,
+    are_windows: bool,
 }
 
-impl RowTimes<'_> {
+impl<'a> RowTimes<'a> {
+    fn new(time: &BridgeRowTime, batch: &'a RecordBatch, widened: &'a mut Vec<i64>) -> RowTimes<'a> {
+        let column = batch.column(time.column);
+        let ticks_per_ms = match column.data_type() {
+            DataType::Timestamp(TimeUnit::Microsecond, _) => 1_000,
+            DataType::Timestamp(TimeUnit::Nanosecond, _) => 1_000_000,
+            _ => 1,
+        };
+        let ticks = as_i64(column, widened);
+        RowTimes { column, ticks, ticks_per_ms, offset_ms: time.offset_ms, are_windows: time.is_window_bound() }
+    }
+
     #[inline]
     fn time_ms(&self, row: usize) -> Option<i64> {
-        self.column.is_valid(row).then(|| self.ticks[row].div_euclid(self.ticks_per_ms).saturating_add(self.offset_ms))
+        self.column.is_valid(row).then(|| self.convert_to_ms(self.ticks[row]))
+    }
+
+    /// A time that no row is older than.
+    fn find_oldest_ms(&self) -> i64 {
+        self.ticks.iter().min().map_or(i64::MAX, |ticks| self.convert_to_ms(*ticks))
+    }
+
+    #[inline]
+    fn convert_to_ms(&self, ticks: i64) -> i64 {
+        ticks.div_euclid(self.ticks_per_ms).saturating_add(self.offset_ms)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::SourceSpan;
-    use crate::bridge::source_positions::SourceRunRecorder;
-    use arrow_array::cast::AsArray;
-    use arrow_array::types::Int64Type;
-    use arrow_array::{ArrayRef, Int64Array};
-    use std::sync::Arc;
-
-    /// Sends rows of a time and a value, and returns the values that are not dropped.
-    fn send(filter: &mut ReplayFilter, slice_ms: Option<i64>, rows: &[(i64, i64)], watermark: i64) -> Vec<i64> {
-        send_with_positions(filter, slice_ms, rows, watermark, None)
-    }
-
-    fn send_with_positions(
-        filter: &mut ReplayFilter,
-        slice_ms: Option<i64>,
-        rows: &[(i64, i64)],
-        watermark: i64,
-        positions: Option<PositionVerdict>,
-    ) -> Vec<i64> {
-        let times: ArrayRef = Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.0)));
-        let values: ArrayRef = Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.1)));
-        let batch = RecordBatch::try_from_iter([("t", times), ("v", values)]).expect("two columns");
-        let time = BridgeRowTime { column: 0, offset_ms: 0, zone: None, slice_ms };
-        let mut dropper = RepeatedRowDropper::new(&time).expect("UTC");
-        let kept = dropper.drop_repeated_rows(filter, batch, positions, Some(watermark), 1, 0).expect("integers");
-        *filter = serde_json::from_slice(&serde_json::to_vec(filter).expect("encodes")).expect("decodes");
-        kept.column(1).as_primitive::<Int64Type>().values().to_vec()
-    }
-
-    #[test]
-    fn only_rows_that_had_arrived_are_dropped_after_a_restore() {
-        let filter = &mut ReplayFilter::default();
-        assert_eq!(send(filter, None, &[(10, 1), (30, 2), (25, 3), (25, 3)], 20), [1, 2, 3, 3]);
-        assert_eq!(send(filter, None, &[(10, 1)], 20), [1], "a late row of a site that has not gone back");
-        assert_eq!(filter.expect_replay(), Some(19));
-        assert_eq!(send(filter, None, &[(10, 1), (25, 3), (25, 4)], 15), [4]);
-        assert_eq!(send(filter, None, &[(30, 2), (25, 3), (25, 3), (22, 5), (50, 6)], 40), [3, 5, 6]);
-        assert!(!filter.is_replaying());
-        assert_eq!(send(filter, None, &[(10, 7)], 40), [7]);
-    }
-
-    /// A site that reads files of one row per offset.
-    #[derive(Default)]
-    struct FileSite {
-        filter: ReplayFilter,
-        arrived: ArrivedPositions,
-        recorder: SourceRunRecorder,
-    }
-
-    impl FileSite {
-        fn send_file(&mut self, file: u64, rows: &[(i64, i64)]) -> Vec<i64> {
-            let end = rows.len() as u64;
-            self.recorder.span = Some(SourceSpan { partition: file, start: 0, end, available: end });
-            self.recorder.record_rows(end);
-            let positions =
-                judge_by_positions(&mut self.arrived, &std::mem::take(&mut self.recorder.runs), rows.len(), 1);
-            send_with_positions(&mut self.filter, None, rows, rows[rows.len() - 1].0 + 1, positions)
-        }
-
-        fn restore_empty_disk(&mut self) {
-            self.recorder = SourceRunRecorder::default();
-            self.filter.expect_replay();
-            self.arrived.expect_replay();
-        }
-    }
-
-    #[test]
-    fn old_rows_of_a_new_file_are_kept_after_a_restore() {
-        let mut site = FileSite::default();
-        assert_eq!(site.send_file(1, &[(10, 1), (30, 2)]), [1, 2]);
-
-        site.restore_empty_disk();
-        assert_eq!(site.send_file(2, &[(15, 3), (20, 4)]), [3, 4]);
-        assert_eq!(site.send_file(1, &[(10, 1), (30, 2), (40, 5)]), [5]);
-
-        site.restore_empty_disk();
-        assert_eq!(site.send_file(2, &[(15, 3), (20, 4), (25, 6)]), [6]);
-    }
-
-    #[test]
-    fn positions_do_not_let_rows_pass_that_may_have_arrived_without_them() {
-        let mut site = FileSite::default();
-        assert_eq!(send(&mut site.filter, None, &[(10, 1)], 11), [1]);
-        assert_eq!(site.send_file(2, &[(20, 2), (30, 3)]), [2, 3]);
-
-        site.restore_empty_disk();
-        assert_eq!(site.send_file(1, &[(10, 1)]), [0; 0]);
-        assert_eq!(site.send_file(3, &[(15, 4)]), [4]);
-        assert_eq!(site.send_file(2, &[(20, 2)]), [0; 0], "the file was restored with the site, and is shorter");
-    }
-
-    #[test]
-    fn slice_that_was_sent_early_is_dropped_whatever_its_values() {
-        let filter = &mut ReplayFilter::default();
-        assert_eq!(send(filter, Some(10), &[(9, 1), (19, 2), (9 * AHEAD_MS, 3)], 12), [1, 2, 3]);
-        assert_eq!(filter.expect_replay(), Some(19));
-        assert_eq!(send(filter, Some(10), &[(9, 4), (19, 5), (29, 6)], 30), [6]);
-    }
-
-    #[test]
-    fn clock_that_was_years_ahead_covers_no_rows() {
-        let filter = &mut ReplayFilter::default();
-        send(filter, None, &[(999 * AHEAD_MS, 1)], 999 * AHEAD_MS);
-        assert_eq!(filter.expect_replay(), None);
-        assert_eq!(send(filter, None, &[(10, 2)], 10), [2]);
-    }
-}
+mod tests;

@@ -4,18 +4,17 @@
 //!
 //! A cursor is the read position in a site's log. The sites' gRPC calls queue chunks of rows in the hub, from which
 //! `poll` takes one at a time. A site that is restored from an old disk rewrites its log and sends some rows again,
-//! which are dropped here.
+//! which are dropped here. Rows that cannot be told from those are held at the site.
 
 use super::bridges::SourceRegistration;
+use super::held_rows::{HeldRows, derive_hold_id, find_choice};
 use super::listener::{BridgeListener, ReceiverHub, SharedReceiverHub};
 use super::read_order;
 use super::receiver::{BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
-use super::replay::ReplayFilter;
-use super::replay_rows::{RepeatedRowDropper, judge_by_positions, keep_new_rows};
+use super::replay_rows::{RepeatedRowDropper, SiteChunk, SiteEvidence};
 use super::rows::ChunkDecoder;
 use super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
 use super::slow_clock::limit_clock_watermark;
-use super::source_positions::ArrivedPositions;
 use super::token::BridgeToken;
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
@@ -24,7 +23,7 @@ use crate::metrics::{OperatorMetrics, SourceNotice};
 use crate::sync::lock;
 use crate::{PartitionTimes, PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
 use arrow_array::RecordBatch;
-use ef_proto::connector::BridgeSourceOptions as Options;
+use ef_proto::connector::{BridgeSourceOptions as Options, HeldRowsCode};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
@@ -61,12 +60,8 @@ struct SitePosition {
     cursor: SiteCursor,
     #[serde(flatten)]
     time: SiteTimeSnapshot,
-    /// Recognises repeated rows by their event time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    replay: Option<ReplayFilter>,
-    /// Recognises repeated rows by their offsets in the site's source.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    arrived: Option<ArrivedPositions>,
+    #[serde(flatten)]
+    evidence: SiteEvidence,
 }
 
 /// A replayable source that receives rows from child sites, with one partition for each site.
@@ -75,12 +70,10 @@ pub struct BridgeSource {
     stream: String,
     decoder: ChunkDecoder,
     site_watermarks: SiteWatermarks,
-    /// Drops repeated rows by their event time, with one of `replay_filters` per site. None: they have no event time.
+    /// Drops repeated rows, by the `evidence` of their site. None: the user has declared the table, and its senders repeat
+    /// rows only with consent.
     repeat_dropper: Option<RepeatedRowDropper>,
-    replay_filters: BTreeMap<String, ReplayFilter>,
-    /// How far each site's source partitions have arrived, and how many rows without event time were repeated.
-    arrived_positions: BTreeMap<String, ArrivedPositions>,
-    rows_dropped_by_position: u64,
+    evidence: BTreeMap<String, SiteEvidence>,
     /// The sites' watermarks are readings of their clocks, so one that is ahead of this machine's clock is wrong.
     follows_clock: bool,
     /// The most recent notices about sites that have lost state.
@@ -102,6 +95,14 @@ pub struct BridgeSource {
     _registration: Option<SourceRegistration>,
 }
 
+/// The unread records of a chunk, in the log of this generation.
+#[derive(Clone, Copy)]
+struct ChunkRecords {
+    generation: u64,
+    first_unread: u64,
+    end: u64,
+}
+
 /// The state of all child sites in the restored checkpoint, by site.
 #[derive(Default)]
 struct RestoredSites {
@@ -109,8 +110,7 @@ struct RestoredSites {
     /// None: the source starts from scratch.
     times: Option<BTreeMap<String, SiteTimeSnapshot>>,
     startup_end_ms: Option<i64>,
-    replay_filters: BTreeMap<String, ReplayFilter>,
-    arrived_positions: BTreeMap<String, ArrivedPositions>,
+    evidence: BTreeMap<String, SiteEvidence>,
 }
 
 impl RestoredSites {
@@ -156,15 +156,8 @@ impl RestoredSites {
         let times = self.times.get_or_insert_default();
         times.extend(never_connected);
 
-        for (site, SitePosition { cursor, time, replay, arrived }) in position.sites {
-            if let Some(arrived) = arrived {
-                self.arrived_positions.insert(site.clone(), arrived);
-            }
-            if let Some(replay) = replay
-                && options.row_time.is_some()
-            {
-                self.replay_filters.insert(site.clone(), replay);
-            }
+        for (site, SitePosition { cursor, time, evidence }) in position.sites {
+            self.evidence.insert(site.clone(), evidence.reopen(options.row_time.is_some()));
             times.insert(site.clone(), time);
             self.cursors.insert(site, cursor);
         }
@@ -217,10 +210,11 @@ impl BridgeSource {
             stream: options.stream.clone(),
             decoder: ChunkDecoder::new(source),
             site_watermarks,
-            repeat_dropper: options.row_time.as_ref().map(RepeatedRowDropper::new).transpose()?,
-            replay_filters: sites.replay_filters,
-            arrived_positions: sites.arrived_positions,
-            rows_dropped_by_position: 0,
+            repeat_dropper: registration
+                .as_ref()
+                .map(|_| RepeatedRowDropper::new(options.row_time.as_ref()))
+                .transpose()?,
+            evidence: sites.evidence,
             follows_clock: options.follows_clock,
             rewrite_notices: Vec::new(),
             damage_warnings: Vec::new(),
@@ -246,30 +240,21 @@ impl BridgeSource {
 
     /// Prepares for the rows that restored sites send again, and reports these sites.
     fn handle_log_rewrites(&mut self, receiver: &mut BridgeReceiver, now_ms: i64) {
-        for (site, rewrite) in receiver.take_rewrites() {
+        let rewrites: Vec<_> = receiver.take_rewrites().map(|(site, rewrite)| (site.clone(), rewrite)).collect();
+        for (site, rewrite) in rewrites {
             // A notice can be evicted, or lost in a crash, before a heartbeat has carried it.
-            tracing::warn!(
-                "table \"{}\": site '{site}' has lost state; rows may be missing or count twice",
-                self.table
-            );
+            tracing::warn!("table \"{}\": site '{site}' has lost state; rows may be missing or come again", self.table);
 
-            let arrived_ms = self.replay_filters.get_mut(site).and_then(ReplayFilter::expect_replay);
-            let positions = self.arrived_positions.get_mut(site);
-            let has_positions = positions.is_some();
-            if let Some(positions) = positions {
-                positions.expect_replay();
-            }
+            // Each start of the site's job has a random id.
+            let last_start = receiver.find_cursor(&site).and_then(|cursor| cursor.read.starts.last());
+            let restore_id = last_start.map_or(0, |start| start.id);
+            let arrived_ms = self.evidence.get_mut(&site).and_then(|evidence| evidence.expect_replay(restore_id));
 
-            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms, has_positions });
+            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms });
             if self.rewrite_notices.len() == SITE_NOTICES_MAX {
                 self.rewrite_notices.remove(0);
             }
-            self.rewrite_notices.push(SiteAbsence {
-                site: site.clone(),
-                since_ms: now_ms,
-                rewind,
-                ..SiteAbsence::default()
-            });
+            self.rewrite_notices.push(SiteAbsence { site, since_ms: now_ms, rewind, ..SiteAbsence::default() });
         }
     }
 
@@ -283,8 +268,7 @@ impl BridgeSource {
                 // The checkpoint stores the job's losses, so a restored source must not report these rows again.
                 cursor: SiteCursor { lost: 0, ..cursor.clone() },
                 time: times.remove(site).unwrap_or_default(),
-                replay: self.replay_filters.get(site).cloned(),
-                arrived: self.arrived_positions.get(site).cloned(),
+                evidence: self.evidence.get(site).cloned().unwrap_or_default(),
             };
             sites.insert(site.clone(), position);
         }
@@ -307,35 +291,33 @@ impl BridgeSource {
             .max()
     }
 
-    /// Drops the rows of the last decoded chunk that had arrived before their site was restored. They are recognised by
-    /// their event time, their source positions, or both.
-    fn drop_repeated_rows(
+    /// Drops the rows of the last decoded chunk that had arrived before their site was restored. None: that cannot be
+    /// decided for some, so the chunk is held.
+    fn select_rows(
         &mut self,
         site: &str,
+        records: ChunkRecords,
         batch: RecordBatch,
         watermark: Option<i64>,
         now_ms: i64,
-    ) -> Result<RecordBatch> {
-        let site_count = self.arrived_positions.len();
-        let positions = match self.decoder.runs.as_slice() {
-            [] => None,
-            runs => {
-                let arrived = self.arrived_positions.entry(site.to_owned()).or_default();
-                judge_by_positions(arrived, runs, batch.num_rows(), site_count)
-            }
-        };
+    ) -> Result<Option<RecordBatch>> {
+        let Some(dropper) = &mut self.repeat_dropper else { return Ok(Some(batch)) };
+        let site_count = self.evidence.len();
+        let evidence = self.evidence.entry(site.to_owned()).or_default();
 
-        if let Some(dropper) = &mut self.repeat_dropper {
-            let site_count = self.replay_filters.len();
-            let filter = self.replay_filters.entry(site.to_owned()).or_default();
-            return dropper.drop_repeated_rows(filter, batch, positions, watermark, site_count, now_ms);
+        let ChunkRecords { generation, first_unread, end } = records;
+        let hold_id = evidence.restore_id().map(|id| derive_hold_id(&self.stream, site, id, generation));
+        let choice = hold_id.and_then(|id| find_choice(&lock(&self.hub).choices, id, end));
+        let chunk = SiteChunk { batch, runs: &self.decoder.runs, watermark, choice, site_count, now_ms };
+        let selected = dropper.select_rows(evidence, chunk)?;
+
+        if selected.is_none() {
+            let code = HeldRowsCode { id: hold_id.expect("only the rows of a restored site are held"), end };
+            let newest_repeat_ms = evidence.newest_repeat_ms();
+            let held = HeldRows { generation, first: first_unread, chunk_end: end, code, newest_repeat_ms };
+            lock(&self.hub).hold_last_chunk(site, held);
         }
-
-        let Some(positions) = positions else { return Ok(batch) };
-        let row_count = batch.num_rows();
-        let new_rows = keep_new_rows(batch, positions.is_new)?;
-        self.rows_dropped_by_position += (row_count - new_rows.num_rows()) as u64;
-        Ok(new_rows)
+        Ok(selected)
     }
 
     /// Rejects a chunk whose rows do not fit this table. They stay at their site, and do not hold up other sites.
@@ -362,16 +344,17 @@ impl BridgeSource {
         self.damage_warnings.push(warning);
     }
 
-    /// Decodes a chunk from its record `first_unread` on, and records the event time that it carries.
+    /// Decodes the unread records of a chunk, and records the event time that it carries.
     fn read_chunk(
         &mut self,
         site: &str,
         partition: usize,
         chunk: &ReceivedChunk,
-        first_unread: u64,
+        records: ChunkRecords,
         has_backlog: bool,
         now_ms: i64,
     ) -> Result<PollResult> {
+        let first_unread = records.first_unread;
         let bytes = chunk.bytes.len() as u64;
         let body = chunk.bytes.slice(CHUNK_HEAD..);
         if body.is_empty() {
@@ -397,7 +380,9 @@ impl BridgeSource {
             time.watermark = time.watermark.and_then(|watermark| limit_clock_watermark(watermark, has_backlog, now_ms));
         }
 
-        let batch = self.drop_repeated_rows(site, batch, time.watermark, now_ms)?;
+        let Some(batch) = self.select_rows(site, records, batch, time.watermark, now_ms)? else {
+            return Ok(PollResult::Wait(WAIT_MS));
+        };
         self.site_watermarks.record_rows_read(site, batch.num_rows() as u64);
         self.site_watermarks.record_event_time(site, time, has_backlog, now_ms, self.max_watermark_of_other_sources());
         Ok(PollResult::Batch(SourceBatch {
@@ -470,11 +455,13 @@ impl Source for BridgeSource {
         };
         hub.execute_actions([flow_control]);
         let has_backlog = hub.receiver.has_backlog(&site);
+        let generation = hub.receiver.find_cursor(&site).map_or(0, |cursor| cursor.generation);
+        let records = ChunkRecords { generation, first_unread, end: chunk.end };
 
         // Decode without the lock, so that sites can keep sending.
         drop(hub);
 
-        self.read_chunk(&site, partition, &chunk, first_unread, has_backlog, now_ms)
+        self.read_chunk(&site, partition, &chunk, records, has_backlog, now_ms)
     }
 
     fn position(&self) -> Result<Vec<u8>> {
@@ -493,8 +480,7 @@ impl Source for BridgeSource {
         self.register_new_sites(&hub.receiver);
 
         // A site that connects under a deleted name counts as new, so none of its rows are repeats.
-        self.replay_filters.retain(|site, _| !hub.is_site_removed(site));
-        self.arrived_positions.retain(|site, _| !hub.is_site_removed(site));
+        self.evidence.retain(|site, _| !hub.is_site_deleted(site));
         let position = self.encode_position(&hub.receiver)?;
         hub.step(Event::Snapshot(epoch));
         Ok(position)
@@ -518,7 +504,8 @@ impl Source for BridgeSource {
     }
 
     fn list_warnings(&self) -> Vec<InputWarning> {
-        self.damage_warnings.clone()
+        let held_rows: Vec<_> = lock(&self.hub).list_held_rows().take(SITE_NOTICES_MAX).collect();
+        [held_rows, self.damage_warnings.clone()].concat()
     }
 
     fn list_offline_sites(&self) -> Vec<SiteAbsence> {
@@ -530,10 +517,9 @@ impl Source for BridgeSource {
     }
 
     fn update_metrics(&self, metrics: &OperatorMetrics) {
-        metrics.set(Counter::LostRows, lock(&self.hub).receiver.count_lost_rows());
-        metrics.set(
-            Counter::Duplicates,
-            self.repeat_dropper.as_ref().map_or(self.rows_dropped_by_position, |dropper| dropper.dropped),
-        );
+        let dropper = self.repeat_dropper.as_ref();
+        let discarded_rows = dropper.map_or(0, |dropper| dropper.discarded_rows);
+        metrics.set(Counter::LostRows, lock(&self.hub).receiver.count_lost_rows() + discarded_rows);
+        metrics.set(Counter::Duplicates, dropper.map_or(0, |dropper| dropper.repeated_rows));
     }
 }

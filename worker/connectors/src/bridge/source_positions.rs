@@ -86,9 +86,16 @@ struct ArrivedPartition {
 
 impl ArrivedPartition {
     fn is_replayed_by(&self, run: &SourceRun) -> bool {
-        // A partition that is shorter than what has arrived was restored with the site, and continues with other rows.
+        // A partition that is shorter than what has arrived was restored with the site, and may continue with other rows.
         let partition_length = run.end.saturating_add(run.unread);
         self.repeats && run.start < self.end && self.end <= partition_length
+    }
+
+    /// Whether the run follows what has arrived, or repeats a known number of its rows.
+    fn explains(&self, run: &SourceRun) -> bool {
+        let is_known_repeat =
+            self.is_replayed_by(run) && (run.end <= self.end || self.count_overlapping_rows(run).is_some());
+        run.start >= self.end || is_known_repeat
     }
 
     /// For a run that is repeated in part: if 50 rows had arrived and it begins with row 45, its first 5 are repeats.
@@ -110,20 +117,41 @@ impl ArrivedPositions {
         }
     }
 
+    pub fn count_partitions(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether some partition has not been read past its old end since the restore. Such partitions are first.
+    pub fn is_replaying(&self) -> bool {
+        self.0.first().is_some_and(|partition| partition.repeats)
+    }
+
+    /// A restored site may read new files before old ones, which must not be forgotten meanwhile.
+    fn widen_capacity(&self, capacity: usize) -> usize {
+        if self.is_replaying() { 2 * capacity } else { capacity }
+    }
+
+    fn find_partition(&self, run: &SourceRun) -> Option<&ArrivedPartition> {
+        self.0.iter().rfind(|partition| partition.id == run.partition)
+    }
+
+    /// Whether a restored site has read the run at offsets that had arrived, but perhaps from other content.
+    pub fn is_ambiguous(&self, run: &SourceRun) -> bool {
+        self.find_partition(run).is_some_and(|arrived| arrived.repeats && !arrived.explains(run))
+    }
+
     /// Whether recording this run finds all its repeats, and forgets no row that has arrived.
     pub fn can_record_exactly(&self, run: &SourceRun, capacity: usize) -> bool {
-        let Some(arrived) = self.0.iter().rfind(|partition| partition.id == run.partition) else {
-            return self.0.len() < capacity;
-        };
-
-        let is_new = run.start >= arrived.end;
-        let is_known_repeat =
-            arrived.is_replayed_by(run) && (run.end <= arrived.end || arrived.count_overlapping_rows(run).is_some());
-        self.0.len() <= capacity && (is_new || is_known_repeat)
+        let capacity = self.widen_capacity(capacity);
+        match self.find_partition(run) {
+            Some(arrived) => self.0.len() <= capacity && arrived.explains(run),
+            None => self.0.len() < capacity,
+        }
     }
 
     /// Records a run, and returns how many of its first rows have arrived before. Remembers `capacity` partitions.
     pub fn record_run_and_count_repeats(&mut self, run: &SourceRun, capacity: usize) -> u64 {
+        let capacity = self.widen_capacity(capacity);
         let ArrivedPositions(partitions) = self;
         let mut repeated_rows = 0;
 
@@ -193,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_was_restored_with_the_site_has_new_rows_at_old_offsets() {
+    fn file_that_was_restored_with_the_site_may_have_new_rows_at_old_offsets() {
         let mut arrived = ArrivedPositions::default();
         let span = |end| SourceSpan { partition: 1, start: 0, end, available: end };
         send(&mut SourceRunRecorder::default(), &mut arrived, span(50));

@@ -125,6 +125,9 @@ impl BridgeUplink {
                 // The connection has worked again, so log earlier errors once more if they recur.
                 logged_errors.clear();
             }
+            if has_resumed && is_refused {
+                self.stall_reporter.forget();
+            }
             self.report_disconnect(&url, reason, is_refused, &mut logged_errors);
 
             let has_tried_all_urls = (attempt + 1) % urls.len() == 0;
@@ -145,11 +148,11 @@ impl BridgeUplink {
                 .report_stall(SubtaskStallKind::Server, format!("the parent site refuses this sink's rows: {reason}"));
         }
 
-        // Each connection error is logged only once.
+        // Each connection error is logged only once, even if it quotes a growing number.
         if logged_errors.len() == LOGGED_ERRORS_MAX {
             logged_errors.clear();
         }
-        if logged_errors.insert(format!("{url}: {reason}")) {
+        if logged_errors.insert(format!("{url}: {}", reason.replace(|c: char| c.is_ascii_digit(), ""))) {
             let outcome = if is_refused { "refused by" } else { "not connected with" };
             tracing::warn!("{}: {outcome} {url}: {reason}; the sink's rows wait on the disk", self.name);
         }

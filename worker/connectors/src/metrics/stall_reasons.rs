@@ -123,6 +123,11 @@ impl StallReporter {
         }
     }
 
+    /// Ends the stall at once, so that the next one is reported with its own numbers.
+    pub fn forget(&self) {
+        lock(&self.stall_reasons.0.known).met.remove(&self.number);
+    }
+
     pub fn is_met(&self) -> bool {
         self.is_met.load(Ordering::Relaxed)
     }

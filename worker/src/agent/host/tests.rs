@@ -106,6 +106,7 @@ impl Stream {
                 deleted_sites: vec![],
                 ended_jobs: vec![],
                 site_connected: false,
+                held_rows_choices: vec![],
                 drains: true,
                 omittable_heartbeats: 0,
             },
@@ -234,6 +235,7 @@ async fn connector_data_of_cancelled_jobs_is_deleted() {
         deleted_sites: vec![],
         ended_jobs,
         site_connected: false,
+        held_rows_choices: vec![],
         drains: true,
         omittable_heartbeats: 0,
     };

@@ -82,6 +82,7 @@ impl SessionFixture {
             deleted_sites: vec![],
             ended_jobs: vec![],
             site_connected: false,
+            held_rows_choices: vec![],
             drains: true,
             omittable_heartbeats: 0,
         };
@@ -280,6 +281,7 @@ fn older_term_is_refused_and_a_new_term_is_persisted_first() {
         deleted_sites: vec![],
         ended_jobs: vec![],
         site_connected: false,
+        held_rows_choices: vec![],
         drains: true,
         omittable_heartbeats: 0,
     };
@@ -297,6 +299,7 @@ fn cancelled_job_is_deleted_once_it_has_no_deployments() {
         deleted_sites: vec![],
         ended_jobs: vec!["j".into(), "other".into()],
         site_connected: false,
+        held_rows_choices: vec![],
         drains: true,
         omittable_heartbeats: 0,
     };
@@ -319,6 +322,7 @@ fn sites_are_reported_only_on_change() {
             deleted_sites: deleted.iter().map(|site| site.to_string()).collect(),
             ended_jobs: vec![],
             site_connected: connected,
+            held_rows_choices: vec![],
             drains: true,
             omittable_heartbeats: 0,
         };

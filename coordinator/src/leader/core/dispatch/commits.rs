@@ -169,6 +169,9 @@ impl LeaderCore {
             MetaCommand::Fleet(change) if matches!(*change, FleetChange::AdvanceUpgrade(_)) => {
                 self.upgrades.schedule_immediate_check()
             }
+            MetaCommand::Fleet(change) if CLUSTER && matches!(*change, FleetChange::ChooseHeldRows { .. }) => {
+                self.send_welcome_to_all_workers()
+            }
             // Only now is it certain that no later leader completes the copy.
             MetaCommand::SavepointFailed { id, .. } if Feature::Site.is_built() => {
                 if let Some(savepoint) = self.meta.savepoints.get(&id)

@@ -65,6 +65,10 @@ impl LeaderCore {
             // Whether this coordinator moves tasks off a worker that announces its shutdown.
             drains: CLUSTER,
             omittable_heartbeats: self.config.count_omittable_heartbeats(),
+            held_rows_choices: match &self.meta.fleet {
+                Some(fleet) if CLUSTER => fleet.choices.iter().map(|choice| choice.choice.clone()).collect(),
+                _ => Vec::new(),
+            },
         };
         self.workers.send_message(worker, welcome, &mut self.outbox);
     }

@@ -107,7 +107,7 @@ impl RequestHandler<'_> {
 
     /// Proposes a command of `efctl apply` or of the management of sites, which older coordinators do not know.
     pub fn propose_management_command(&mut self, command: MetaCommand) -> Result<(), Error> {
-        self.view.check_management_commands_supported()?;
+        self.view.check_management_level_supported(command.feature_level())?;
         check_for_conflict(&command, self.view.meta)?;
         self.propose_then_reply(command, LeaderResponse::Done);
         Ok(())

@@ -14,8 +14,12 @@ use ef_proto::wire::generated::control::JobSpec;
 
 impl ClusterView<'_> {
     pub fn check_management_commands_supported(&self) -> Result<(), Error> {
+        self.check_management_level_supported(MANAGEMENT_FEATURE_LEVEL)
+    }
+
+    pub fn check_management_level_supported(&self, feature_level: u32) -> Result<(), Error> {
         let is_only_coordinator = self.meta.group.members.is_empty();
-        if is_only_coordinator || is_feature_level_supported(self.meta, MANAGEMENT_FEATURE_LEVEL) {
+        if is_only_coordinator || is_feature_level_supported(self.meta, feature_level) {
             return Ok(());
         }
         Err(Error::new(ErrorCode::Conflict, "upgrade all coordinators first; see `efctl get coordinators`"))

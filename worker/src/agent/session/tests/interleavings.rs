@@ -106,6 +106,7 @@ impl World {
                 Action::PersistTerm(_)
                 | Action::Welcomed { .. }
                 | Action::Sites { .. }
+                | Action::ChooseHeldRows(_)
                 | Action::DeleteJobs(_)
                 | Action::Prefetch(_)
                 | Action::Hangup(_)
@@ -175,7 +176,7 @@ proptest! {
                 Op::Welcome { term } => {
                     // The coordinator sends a `Welcome` only after it has received the `WorkerHello`.
                     while world.pull(&mut session) {}
-                    let body = CoordinatorMessageBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false, drains: true, omittable_heartbeats: 0 };
+                    let body = CoordinatorMessageBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false, drains: true, omittable_heartbeats: 0, held_rows_choices: vec![] };
                     let mut actions = session.step(Event::Message(CoordinatorMessage { term, body }), world.now);
                     if actions == [Action::PersistTerm(term)] {
                         world.term = term;
