@@ -1,5 +1,5 @@
 //! Finds a time column in the rows that an edge site sends to its parent tier. A site that restarts from a checkpoint
-//! sends some rows again, and the parent recognises them by comparing that time with the site's earlier watermark.
+//! sends some rows again, and the parent knows that a row is new if it is later than all that had arrived.
 //!
 //! A [`BridgeRowTime`] is a column plus an offset. For example, the window [10:00, 10:01) fires at the watermark
 //! 10:00:59.999, which is `window_end` − 1 ms, `window_time`, or `window_start` + 59,999 ms.
@@ -40,6 +40,11 @@ pub fn list_row_time_columns(graph: &OperatorGraph, port: OutputPort) -> Vec<Bri
         // These append columns to their input, and emit a row no later than the watermark that passes it.
         OperatorKind::Over(_) | OperatorKind::Predict(_) | OperatorKind::Score(_) => match node.inputs.concat()[..] {
             [input] => list_row_time_columns(graph, input),
+            _ => Vec::new(),
+        },
+        // These append columns to their left input. They may delay a row, so its time cannot show that a window is closed.
+        OperatorKind::TemporalJoin(_) | OperatorKind::LookupJoin(_) => match node.inputs[0][..] {
+            [left] => list_row_time_columns(graph, left).into_iter().filter(|time| !time.is_window_bound()).collect(),
             _ => Vec::new(),
         },
         _ => Vec::new(),
