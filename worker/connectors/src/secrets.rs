@@ -1,13 +1,15 @@
 //! Where this worker's secrets come from: files of a directory (`--secrets-dir`, as a Kubernetes secret is mounted),
-//! then environment variables (`EDGEFLOW_SECRET_<NAME>`). Values are not cached here, so a connector that resolves a
-//! secret for each connection gets a rotated one.
+//! then environment variables (`EDGEFLOW_SECRET_<NAME>`). Values are read each time, so a connector that resolves a
+//! secret for each connection gets a rotated one. They are remembered only to be hidden, because a server may quote them.
 
 use crate::error::{Error, ErrorCode, Result};
+use crate::sync::lock;
 use ef_proto::features::CLUSTER;
 use ef_proto::redaction::{MASK, hide_in_logs};
 use ef_proto::secret::{SecretString, SecretTemplate, check_name};
 use std::io::{ErrorKind, Read};
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
 pub use ef_proto::redaction::HiddenSecrets;
 
@@ -18,11 +20,32 @@ const BYTES_MAX: u64 = 64 << 10;
 #[derive(Clone, Debug, Default)]
 pub struct SecretResolver {
     directory: Option<PathBuf>,
+    /// The values that this resolver and its clones have read.
+    hidden: Arc<Mutex<HiddenSecrets>>,
 }
 
 impl SecretResolver {
     pub fn new(directory: Option<PathBuf>) -> SecretResolver {
-        SecretResolver { directory }
+        SecretResolver { directory, hidden: Arc::default() }
+    }
+
+    /// A resolver for one deployment. It hides `credentials` and what it reads itself, but no values of other jobs.
+    pub fn for_deployment(&self, credentials: HiddenSecrets) -> SecretResolver {
+        SecretResolver { directory: self.directory.clone(), hidden: Arc::new(Mutex::new(credentials)) }
+    }
+
+    /// Hides the secrets that have been read so far.
+    pub fn hide_in_place(&self, text: &mut String) {
+        lock(&self.hidden).hide_in_place(text);
+    }
+
+    /// Hides a secret, or an encoded form of one, from now on: in messages, and in this process's log.
+    pub fn add_hidden_value(&self, value: &str) {
+        lock(&self.hidden).add(value, MASK);
+        // A standalone binary sends its log nowhere.
+        if CLUSTER {
+            hide_in_logs(value, MASK);
+        }
     }
 
     /// Uses `--secrets-dir`, or else the directory that EDGEFLOW_SECRETS_DIR names.
@@ -46,13 +69,10 @@ impl SecretResolver {
         revealed.map(|_| values).map_err(|Failed(error)| error)
     }
 
-    /// Reads a secret, which this process's log hides from now on.
+    /// Reads a secret, which is hidden from now on.
     pub fn value(&self, name: &str) -> Result<String> {
         let value = self.read_value(name)?;
-        // A standalone binary sends its log nowhere.
-        if CLUSTER {
-            hide_in_logs(&value, MASK);
-        }
+        self.add_hidden_value(&value);
         Ok(value)
     }
 

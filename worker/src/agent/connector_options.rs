@@ -13,21 +13,19 @@ use ef_proto::connector::{DeferredOptions, OptionError, SITE};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{LookupJoin, Plan, Sink, Source};
-use ef_proto::redaction::{MASK, hide_in_logs};
+use ef_proto::redaction::hide_in_logs;
 use ef_proto::secret::TemplateReference;
 use std::borrow::Cow;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 /// Replaces the references to site labels and secrets in connector options with their values.
 pub(super) struct ConnectorOptionResolver<'a> {
     site: &'a str,
     labels: &'a BTreeMap<String, String>,
-    secrets: &'a SecretResolver,
+    /// It also hides the job's credentials and the substituted values, because connectors do not know that they are secrets.
+    secrets: SecretResolver,
     deferred: &'a [DeferredOptions],
-    /// The job's credentials, and the secret values substituted so far. They are kept to redact error messages, because
-    /// connectors do not know that they are secrets.
-    hidden: RefCell<HiddenSecrets>,
     has_missing_reference: Cell<bool>,
 }
 
@@ -38,19 +36,18 @@ impl<'a> ConnectorOptionResolver<'a> {
         ConnectorOptionResolver {
             site,
             labels,
-            secrets,
+            secrets: secrets.for_deployment(HiddenSecrets::default()),
             deferred,
-            hidden: RefCell::default(),
             has_missing_reference: Cell::new(false),
         }
     }
 
     /// Also hides the credentials that the coordinator has found in the job's SQL and variables, in this process's log too.
-    pub fn with_credentials_of(self, plan: &Plan) -> ConnectorOptionResolver<'a> {
+    pub fn with_credentials_of(mut self, plan: &Plan) -> ConnectorOptionResolver<'a> {
         if CLUSTER {
             let credentials = plan.hidden_values();
             credentials.iter().for_each(|(value, replacement)| hide_in_logs(value, replacement));
-            self.hidden.replace(credentials);
+            self.secrets = self.secrets.for_deployment(credentials);
         }
         self
     }
@@ -89,9 +86,9 @@ impl<'a> ConnectorOptionResolver<'a> {
         Ok(Cow::Owned(LookupJoin { connector, format, options, ..join.clone() }))
     }
 
-    /// Returns the secrets substituted so far, for redacting error messages.
-    pub fn secrets_to_redact(&self) -> HiddenSecrets {
-        self.hidden.borrow().clone()
+    /// The resolver through which the deployment's connectors read secrets, and which therefore redacts its messages.
+    pub fn secrets(&self) -> &SecretResolver {
+        &self.secrets
     }
 
     fn find_deferred_options(&self, id: OperatorId) -> Option<&'a DeferredOptions> {
@@ -104,11 +101,7 @@ impl<'a> ConnectorOptionResolver<'a> {
 
     fn look_up_reference(&self, reference: TemplateReference<'_>) -> std::result::Result<String, String> {
         match reference {
-            TemplateReference::Secret(name) => {
-                let value = self.secrets.value(name).map_err(|error| error.message)?;
-                self.hidden.borrow_mut().add(&value, MASK);
-                Ok(value)
-            }
+            TemplateReference::Secret(name) => self.secrets.value(name).map_err(|error| error.message),
             TemplateReference::Site(name) => match self.labels.get(name) {
                 Some(value) => Ok(value.clone()),
                 None if name == SITE && !self.site.is_empty() => Ok(self.site.to_owned()),
@@ -154,18 +147,17 @@ mod tests {
         options: &[(&str, &str)],
         labels: &[(&str, &str)],
         secrets: &SecretResolver,
-    ) -> (Result<Source>, HiddenSecrets) {
+    ) -> (Result<Source>, SecretResolver) {
         let (source, given) = planned(options);
         let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let values = ConnectorOptionResolver {
             site: "plant-oslo",
             labels: &labels,
-            secrets,
+            secrets: secrets.for_deployment(HiddenSecrets::default()),
             deferred: &[given],
-            hidden: RefCell::default(),
             has_missing_reference: Cell::new(false),
         };
-        (values.resolve_source_options(ID, &source).map(Cow::into_owned), values.secrets_to_redact())
+        (values.resolve_source_options(ID, &source).map(Cow::into_owned), values.secrets().clone())
     }
 
     #[test]
@@ -260,6 +252,11 @@ mod tests {
         let source = source.expect("the secret is there");
         let SourceConnector::Filesystem(files) = &source.connector else { panic!("{source:?}") };
         assert_eq!(files.path, "/data/hunter2/in");
-        assert_eq!(hidden.hide("cannot read /data/hunter2/in"), "cannot read /data/***/in");
+
+        let mut message = "cannot read /data/hunter2/in".to_owned();
+        hidden.for_deployment(HiddenSecrets::default()).hide_in_place(&mut message);
+        assert!(message.contains("hunter2"), "another job's errors must not show which words are secrets");
+        hidden.hide_in_place(&mut message);
+        assert_eq!(message, "cannot read /data/***/in");
     }
 }

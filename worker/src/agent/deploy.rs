@@ -327,7 +327,7 @@ impl<'a> TaskBuilder<'a> {
             operator: op.id,
             incarnation: self.context.id.incarnation.0,
             now_ms: (self.context.clock)(),
-            secrets: self.context.config.secrets.clone(),
+            secrets: self.option_resolver.secrets().clone(),
             scratch: self.resources.scratch.path().join(format!("connector-{}-{index}", op.id)),
             disk_budget: self.context.config.room.for_priority(self.priority),
             durable: self.context.config.durable_dir.as_ref().map(|directory| {
@@ -344,7 +344,7 @@ impl<'a> TaskBuilder<'a> {
 
     /// Creates an empty list of stall reasons, in which a subtask later records why it makes no progress.
     fn create_empty_stall_reasons(&self) -> StallReasons {
-        StallReasons::new(self.context.clock.clone(), self.option_resolver.secrets_to_redact())
+        StallReasons::new(self.context.clock.clone(), self.option_resolver.secrets().clone())
     }
 }
 

@@ -11,6 +11,8 @@ use crate::format::{RegistryError, SchemaRegistry};
 use crate::net::guard::AddressGuard;
 use crate::net::http;
 use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use ef_proto::connector::{AvroConfluentOptions, SchemaRegistryAuth};
 use ef_proto::secret::SecretString;
 use rand::RngExt;
@@ -70,11 +72,12 @@ impl HttpSchemaRegistry {
             SchemaRegistryAuth::Basic(user) => Some((secrets.reveal(user)?, false)),
             SchemaRegistryAuth::Bearer(token) => Some((secrets.reveal(token)?, true)),
         };
-        if let Some((user, false)) = &auth
-            && !user.expose().contains(':')
-        {
+        if let Some((login, false)) = &auth {
             let what = "the schema registry's 'basic-auth.user-info' is not of the form user:password";
-            return Err(in_table(ErrorCode::Invalid, what.into()));
+            let (_, password) =
+                login.expose().split_once(':').ok_or_else(|| in_table(ErrorCode::Invalid, what.into()))?;
+            secrets.add_hidden_value(password);
+            secrets.add_hidden_value(&BASE64_STANDARD.encode(login.expose()));
         }
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

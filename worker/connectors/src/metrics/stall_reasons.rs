@@ -1,7 +1,7 @@
 //! Stall reasons: what blocks a subtask while its job runs, such as an unreachable server, a full disk or a full log.
 //! The connector's threads report them, even while the task itself is blocked.
 
-use crate::secrets::HiddenSecrets;
+use crate::secrets::SecretResolver;
 use crate::sync::lock;
 use ef_proto::rpc::{SubtaskStall, SubtaskStallKind};
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub struct StallReasons(Arc<Shared>);
 struct Shared {
     /// The clock for the start and end times of stalls. None: all times are 0, as in tests of connectors.
     clock: Option<Clock>,
-    hidden: HiddenSecrets,
+    secrets: SecretResolver,
     known: Mutex<ReportedStalls>,
 }
 
@@ -57,14 +57,14 @@ pub struct StallReporter {
 }
 
 impl StallReasons {
-    /// `hidden`: secrets that no message may show.
-    pub fn new(clock: Clock, hidden: HiddenSecrets) -> StallReasons {
-        StallReasons(Arc::new(Shared { clock: Some(clock), hidden, known: Mutex::default() }))
+    /// No message shows a value that `secrets` has read.
+    pub fn new(clock: Clock, secrets: SecretResolver) -> StallReasons {
+        StallReasons(Arc::new(Shared { clock: Some(clock), secrets, known: Mutex::default() }))
     }
 
     /// Hides the subtask's secrets in another message than a stall reason.
     pub(super) fn hide_secrets(&self, message: &mut String) {
-        self.0.hidden.hide_in_place(message);
+        self.0.secrets.hide_in_place(message);
     }
 
     fn now_ms(&self) -> u64 {
@@ -103,7 +103,9 @@ impl StallReporter {
     /// only knows the table. A message that differs only in its numbers does not count as a change.
     pub fn report_stall(&self, kind: SubtaskStallKind, what: impl Into<String>) {
         let now_ms = self.stall_reasons.now_ms();
-        let what = tidy(&self.stall_reasons.0.hidden.hide(&what.into()));
+        let mut what = what.into();
+        self.stall_reasons.hide_secrets(&mut what);
+        let what = tidy(&what);
         let mut known = lock(&self.stall_reasons.0.known);
         self.is_met.store(true, Ordering::Relaxed);
 
@@ -206,8 +208,10 @@ mod tests {
     fn stall_reasons() -> (StallReasons, Arc<AtomicI64>) {
         let now_ms = Arc::new(AtomicI64::new(1_000));
         let clock = now_ms.clone();
-        let hidden = HiddenSecrets::new(["hunter2".to_string()]);
-        (StallReasons::new(Arc::new(move || clock.load(Ordering::Relaxed)), hidden), now_ms)
+        let secrets = SecretResolver::default();
+        let stall_reasons = StallReasons::new(Arc::new(move || clock.load(Ordering::Relaxed)), secrets.clone());
+        secrets.add_hidden_value("hunter2");
+        (stall_reasons, now_ms)
     }
 
     fn said(stall_reasons: &StallReasons) -> Option<(SubtaskStallKind, String, u64)> {

@@ -48,7 +48,7 @@ impl TaskBuilder<'_> {
         let clock = self.context.clock.clone();
         let events = self.context.events.clone();
         let resources = self.resources.clone();
-        let secrets = self.option_resolver.secrets_to_redact();
+        let secrets = self.option_resolver.secrets().clone();
         let priority = self.priority;
         let private_operators = self.list_operators_with_private_errors();
 
@@ -57,7 +57,7 @@ impl TaskBuilder<'_> {
             drop(resources);
 
             if let TaskExit::Failed(operator, mut error) = exit {
-                error.message = secrets.hide(&error.message);
+                secrets.hide_in_place(&mut error.message);
                 withhold_message_if_private(&mut error, operator, &private_operators);
                 // A send error is ignored: it means that the receiver of task events has already stopped.
                 let _ = events.blocking_send(TaskToAgentEvent::Failed { operator, error });
@@ -76,7 +76,7 @@ impl TaskBuilder<'_> {
 
     /// Prepares the error of a task that could not be built. It can quote rows only from the state that was restored.
     pub(super) fn redact_start_failure(&self, root: OperatorId, mut error: Error) -> OperatorFailure {
-        self.option_resolver.secrets_to_redact().hide_in_place(&mut error.message);
+        self.option_resolver.secrets().hide_in_place(&mut error.message);
 
         if Feature::Site.is_built() && self.request.restore.is_some() && !self.option_resolver.has_missing_reference() {
             let private_operators = self.list_operators_with_private_errors();

@@ -143,7 +143,7 @@ impl SharedSession {
             fan_out: Some(fan_out.clone()),
         };
         let clock = Arc::new(Mutex::new(borrow_clock(clock)));
-        let stall_reasons = StallReasons::default();
+        let stall_reasons = StallReasons::new(Arc::new(|| 0), context.secrets.clone());
         let start = log.recover_inbox(&directory.path, &options.connection);
         let storage = (IngestAckMode::Log, Some((log, budget.clone())));
         let ingest = MqttIngest::start(&name, dialler, subscription, storage, start, clock.clone(), &stall_reasons)?;
