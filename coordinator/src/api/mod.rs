@@ -29,6 +29,7 @@ mod revocations;
 mod site_admin;
 #[cfg(feature = "cluster")]
 mod site_management;
+mod site_models;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -52,7 +53,6 @@ use ef_proto::wire::generated::control::coordinators_server::CoordinatorsServer;
 use ef_proto::wire::generated::control::insight_server::InsightServer;
 use ef_proto::wire::generated::control::job_specs_server::JobSpecsServer;
 use ef_proto::wire::generated::control::models_server::ModelsServer;
-use ef_proto::wire::generated::control::site_models_server::SiteModelsServer;
 use ef_proto::wire::generated::results::results_server::ResultsServer;
 use ef_tls::{AcceptedStream, AlpnProtocol, ClusterKey, accept};
 use forward::LeaderForwarder;
@@ -339,8 +339,9 @@ fn grpc(
     let coordinators = coordinators::CoordinatorsService { handle: handle.clone(), group: api_config.group() };
     let signs = api_config.security.as_ref().map_or_else(|| watch::channel(None).1, |security| security.signs());
     let sites = sites::SitesService { handle: handle.clone(), closing: closing.clone(), signs: signs.clone() };
-    let models =
-        models::ModelsService { handle: handle.clone(), models: api_config.models.clone(), closing: closing.clone() };
+    let models = models::ModelsService { handle: handle.clone(), models: api_config.models.clone() };
+    let site_models =
+        site_models::SiteModelsService::create(handle.clone(), api_config.models.clone(), closing.clone());
     let insight =
         insight::InsightService { handle: handle.clone(), context: insight::ApiContext::new(&gate, api_config) };
     let routes = api_config.services.clone().unwrap_or_default();
@@ -378,8 +379,8 @@ fn grpc(
         .add_service(InsightServer::new(insight))
         .add_service(ResultsServer::new(results))
         .add_service(sites.service())
-        .add_service(ModelsServer::new(models.clone()))
-        .add_service(SiteModelsServer::new(models).max_decoding_message_size(models::REPORT_BYTES_MAX))
+        .add_service(ModelsServer::new(models))
+        .add_service(site_models)
 }
 
 fn gone(server: &str, error: &dyn std::fmt::Display) -> Error {

@@ -1,36 +1,30 @@
-//! The gRPC services for models: the registry for users, and the distribution of versions to sites.
+//! The gRPC service of the model registry, for users.
 
 use super::guard;
-use crate::access::{ApiCaller, CallerRole};
+use crate::access::ApiCaller;
 use crate::leader::LeaderHandle;
 use crate::models::ModelCoordinator;
-use crate::workers::closed;
 use bytes::Bytes;
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::model::{ModelReference, check_name};
+use ef_proto::model::check_name;
 use ef_proto::wire::generated::control::*;
 use ef_registry::{FILE_BYTES_MAX, ModelRegistry, PART_BYTES};
-use ef_tls::MemberRole;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Mutex, Semaphore, mpsc, watch};
+use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 type Result<T> = std::result::Result<Response<T>, Status>;
-type Parts = Pin<Box<dyn Stream<Item = std::result::Result<FilePart, Status>> + Send>>;
+pub(super) type FileParts = Pin<Box<dyn Stream<Item = std::result::Result<FilePart, Status>> + Send>>;
 
 /// Maximum size of a model version's metadata, excluding its file.
 const VERSION_BYTES_MAX: usize = 512 << 10;
-
-/// Maximum size of a site's report, which may cover thousands of child sites.
-pub const REPORT_BYTES_MAX: usize = 16 << 20;
 
 /// Idle timeout of a model file upload.
 const SILENCE: Duration = Duration::from_secs(60);
@@ -42,15 +36,12 @@ static UPLOADS: Semaphore = Semaphore::const_new(2);
 /// one copy in memory.
 static SENT: Mutex<BTreeMap<String, Weak<Bytes>>> = Mutex::const_new(BTreeMap::new());
 
-static STREAMS: AtomicU64 = AtomicU64::new(0);
-
-/// The gRPC service for the registry of ML models and for distributing model versions to sites.
+/// The gRPC service for the registry of ML models.
 #[derive(Clone)]
 pub struct ModelsService {
     pub handle: LeaderHandle,
     /// The service that manages ML models. None if this process has no model registry.
     pub models: Option<ModelCoordinator>,
-    pub closing: watch::Receiver<bool>,
 }
 
 impl ModelsService {
@@ -58,20 +49,20 @@ impl ModelsService {
         let models = present(&self.models)?.clone();
         Ok((models, guard::by(&self.handle, request.extensions()).caller().clone(), request.into_inner()))
     }
+}
 
-    async fn file(&self, request: Request<PullRequest>) -> Result<Parts> {
-        let (models, _, PullRequest { sha256, offset }) = self.open(request)?;
-        let mut sent = SENT.lock().await;
-        sent.retain(|_, file| file.strong_count() > 0);
-        let file = match sent.get(&sha256).and_then(Weak::upgrade) {
-            Some(file) => file,
-            None => Arc::new(read(&models, |registry| async { registry.file(&sha256).await }).await?),
-        };
-        sent.insert(sha256, Arc::downgrade(&file));
-        let starts = (usize::try_from(offset).unwrap_or(usize::MAX)..file.len()).step_by(PART_BYTES);
-        let part = move |start: usize| Ok(FilePart { data: file[start..file.len().min(start + PART_BYTES)].to_vec() });
-        Ok(Response::new(Box::pin(tokio_stream::iter(starts.map(part)))))
-    }
+pub(super) async fn stream_file(models: &ModelCoordinator, request: PullRequest) -> Result<FileParts> {
+    let PullRequest { sha256, offset } = request;
+    let mut sent = SENT.lock().await;
+    sent.retain(|_, file| file.strong_count() > 0);
+    let file = match sent.get(&sha256).and_then(Weak::upgrade) {
+        Some(file) => file,
+        None => Arc::new(read(models, |registry| async { registry.file(&sha256).await }).await?),
+    };
+    sent.insert(sha256, Arc::downgrade(&file));
+    let starts = (usize::try_from(offset).unwrap_or(usize::MAX)..file.len()).step_by(PART_BYTES);
+    let part = move |start: usize| Ok(FilePart { data: file[start..file.len().min(start + PART_BYTES)].to_vec() });
+    Ok(Response::new(Box::pin(tokio_stream::iter(starts.map(part)))))
 }
 
 /// Reads from the local ML model registry. If the item is not there and this is an edge site, reads from the site's
@@ -188,7 +179,7 @@ async fn upload(
 #[tonic::async_trait]
 impl models_server::Models for ModelsService {
     type RegisterStream = ReceiverStream<std::result::Result<ModelVersion, Status>>;
-    type PullStream = Parts;
+    type PullStream = FileParts;
 
     async fn register(&self, request: Request<Streaming<RegisterPart>>) -> Result<Self::RegisterStream> {
         let (models, caller, parts) = self.open(request)?;
@@ -198,8 +189,8 @@ impl models_server::Models for ModelsService {
         Ok(Response::new(ReceiverStream::new(answers)))
     }
 
-    async fn pull(&self, request: Request<PullRequest>) -> Result<Parts> {
-        self.file(request).await
+    async fn pull(&self, request: Request<PullRequest>) -> Result<FileParts> {
+        stream_file(present(&self.models)?, request.into_inner()).await
     }
 
     async fn list_models(&self, request: Request<ListModelsRequest>) -> Result<ListModelsResponse> {
@@ -225,76 +216,5 @@ impl models_server::Models for ModelsService {
     async fn change_model(&self, request: Request<ChangeModelRequest>) -> Result<ModelChange> {
         let (models, caller, request) = self.open(request)?;
         Ok(Response::new(change(&models, &caller, request).await?))
-    }
-}
-
-/// Serves an edge site's ML model stream: receives the site's usage reports, and sends it each model that it uses,
-/// again whenever the model or the requested versions change.
-async fn follow(
-    models: &ModelCoordinator,
-    caller: &ApiCaller,
-    (site, stream): (&mut String, u64),
-    mut reports: Streaming<ModelReport>,
-    out: &mpsc::Sender<std::result::Result<MirroredModel, Status>>,
-) -> std::result::Result<(), Status> {
-    let mut offers = models.offers();
-    let mut sent = BTreeMap::new();
-    let mut wanted: BTreeMap<String, Vec<ModelReference>> = BTreeMap::new();
-    loop {
-        tokio::select! {
-            report = reports.message() => {
-                let Some(mut report) = report? else { return Ok(()) };
-                if site.is_empty() {
-                    site.clone_from(if caller.right == CallerRole::Member(MemberRole::Site) { &caller.name } else { &report.site });
-                    ef_proto::placement::check_site(site).map_err(Error::invalid)?;
-                }
-                report.site.clone_from(site);
-                wanted.clear();
-                for reference in report.references.iter().filter_map(|text| ModelReference::parse(text)) {
-                    wanted.entry(reference.model.clone()).or_default().push(reference);
-                }
-                sent.retain(|model, _| wanted.contains_key(model));
-                models.hear(report, stream);
-            }
-            Ok(()) = offers.changed() => {}
-        }
-
-        for (model, references) in &wanted {
-            let Some(offer) = offers.borrow().get(model).cloned() else { continue };
-            let now = (offer.clone(), references.clone());
-            if sent.insert(model.clone(), now.clone()) != Some(now)
-                && out.send(Ok(offer.as_ref().clone())).await.is_err()
-            {
-                return Ok(());
-            }
-        }
-    }
-}
-
-#[tonic::async_trait]
-impl site_models_server::SiteModels for ModelsService {
-    type FollowStream = ReceiverStream<std::result::Result<MirroredModel, Status>>;
-    type FetchStream = Parts;
-
-    async fn follow(&self, request: Request<Streaming<ModelReport>>) -> Result<Self::FollowStream> {
-        let (models, caller, reports) = self.open(request)?;
-        let (out, changes) = mpsc::channel(1);
-        let closing = closed(self.closing.clone());
-        tokio::spawn(async move {
-            let mut site = String::new();
-            let stream = STREAMS.fetch_add(1, Ordering::Relaxed);
-            let ended = tokio::select! {
-                ended = follow(&models, &caller, (&mut site, stream), reports, &out) => ended,
-                () = closing => Ok(()),
-            };
-            models.lose(&site, stream);
-            // Sending the error is best effort: an edge site that does not receive it just sees the stream end.
-            let _ = ended.map_err(|status| out.try_send(Err(status)).is_ok());
-        });
-        Ok(Response::new(ReceiverStream::new(changes)))
-    }
-
-    async fn fetch(&self, request: Request<PullRequest>) -> Result<Parts> {
-        self.file(request).await
     }
 }

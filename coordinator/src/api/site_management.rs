@@ -4,8 +4,9 @@ use super::guard;
 use crate::access::CallerRole;
 use crate::fleet::FleetHub;
 use crate::leader::LeaderHandle;
+use crate::meta::access::member_id;
 use crate::workers::closed;
-use ef_proto::error::Error;
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::check_site;
 use ef_proto::wire::generated::control::*;
 use ef_tls::MemberRole;
@@ -42,10 +43,16 @@ impl site_management_server::SiteManagement for SiteManagementService {
         let site = self.site(&request, &request.get_ref().site)?;
         let hub = self.hub.clone();
         let closing = self.closing.clone();
+        let leader = self.handle.clone();
         let (out, stream) = mpsc::channel(1);
         tokio::spawn(async move {
+            let send = |directives| async {
+                let certificate = leader.check_member_certificate(member_id(MemberRole::Site, &site), None).await;
+                let is_revoked = certificate.is_err_and(|error| error.code == ErrorCode::Denied);
+                !is_revoked && out.send(Ok(directives)).await.is_ok()
+            };
             tokio::select! {
-                () = hub.watch_directives(&site, |directives| async { out.send(Ok(directives)).await.is_ok() }) => {}
+                () = hub.watch_directives(&site, send) => {}
                 () = out.closed() => {}
                 () = closed(closing) => {}
             }
@@ -60,6 +67,10 @@ impl site_management_server::SiteManagement for SiteManagementService {
     }
 
     async fn fetch_release(&self, request: Request<FetchReleaseRequest>) -> Result<Response<ReleasePart>, Status> {
+        let handle = guard::by(&self.handle, request.extensions());
+        if handle.caller().right == CallerRole::Member(MemberRole::Site) {
+            self.hub.check_release_is_for_site(&handle.caller().name, &request.get_ref().sha256)?;
+        }
         Ok(Response::new(ReleasePart { data: self.hub.part(request.get_ref()).await? }))
     }
 }

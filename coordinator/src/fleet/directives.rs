@@ -54,6 +54,11 @@ impl DirectiveSources {
         directives
     }
 
+    /// Whether a child, or one of its descendants, is being upgraded to this release.
+    pub fn is_release_for_site(&self, site: &str, sha256: &str) -> bool {
+        self.for_site(site).releases.iter().any(|release| release.sha256 == sha256)
+    }
+
     /// Finds a release by its hash, and returns whether it is in this cluster's own state store.
     pub fn release(&self, sha256: &str) -> Option<(Release, bool)> {
         let own = self.own.releases.iter().map(|release| (release, true));
@@ -81,7 +86,7 @@ mod tests {
             settings: settings(&["a/x"], "debug"),
             upgrade: "u".into(),
             admitted,
-            ..Default::default()
+            releases: vec![Release { sha256: "9f".into(), ..Release::default() }],
         };
         let sources = DirectiveSources { own, from_parent };
         let directives = sources.for_site("a");
@@ -89,5 +94,9 @@ mod tests {
             directives.settings.iter().map(|(name, it)| (name.as_str(), it.log_level.as_str())).collect();
         assert_eq!((levels, directives.admitted), (vec![("a", "info"), ("a/x", "debug")], vec!["a/x".to_string()]));
         assert_eq!(sources.for_site("b").upgrade, "");
+
+        let is_for = |site| sources.is_release_for_site(site, "9f");
+        assert_eq!(["a", "a/x", "ab", "b"].map(is_for), [true, true, false, false]);
+        assert!(!sources.is_release_for_site("a", "00"));
     }
 }

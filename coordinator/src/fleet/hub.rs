@@ -192,6 +192,15 @@ impl FleetHub {
         blocking(move || hub.cache.read(&release, offset, bytes)).await
     }
 
+    /// A child may fetch only the release that it or one of its descendants is being upgraded to.
+    pub fn check_release_is_for_site(&self, site: &str, sha256: &str) -> Result<(), Error> {
+        if self.sources.borrow().is_release_for_site(site, sha256) {
+            return Ok(());
+        }
+        // The site tries again, because a region has no directives while its own parent is unreachable.
+        Err(Error::new(ErrorCode::Unavailable, format!("site `{site}` is not being upgraded to this release")))
+    }
+
     /// Returns a part of a release for a child. A release that the cache lacks is fetched once for all children.
     pub async fn part(self: &Arc<FleetHub>, request: &FetchReleaseRequest) -> Result<Vec<u8>, Error> {
         let found = self.sources.borrow().release(&request.sha256);

@@ -9,6 +9,7 @@ mod plan_input;
 mod preview;
 mod replace;
 mod rescale;
+mod site_grants;
 mod site_labels;
 mod site_lookups;
 #[cfg(feature = "sql")]
@@ -26,6 +27,7 @@ pub use describe::describe_stored_state;
 pub use explain::explain;
 pub use replace::plan_replacement;
 pub use rescale::plan_rescale;
+pub use site_grants::{SiteGrants, list_site_grants};
 #[cfg(feature = "sql")]
 pub use site_sql::reduce_sql_for_site;
 pub use site_state::list_losses_at_site;

@@ -15,7 +15,7 @@ pub use insight::{InsightQuery, InsightResponse};
 pub use job_feed::JobFeedPage;
 pub use management::{ApplyDecision, ManagementRequest};
 pub use model_jobs::{DesiredModelVersions, ModelJob, RejectedModelVersions};
-pub use site_channel::{SiteChannel, SiteJobListUpdate, SqlForSite};
+pub use site_channel::{AssignedJob, SiteChannel, SiteJobListUpdate, SqlForSite};
 
 use crate::access::ApiCaller;
 use ef_proto::error::{Error, ErrorCode};

@@ -14,15 +14,15 @@ mod site_list;
 mod stores;
 
 pub use self::core::{JobProgress, LeaderConfig, SITE_HEARTBEAT_MS, not_leader};
+pub(crate) use background::{SiteGrants, list_site_grants, reduce_sql_for_site};
 #[cfg(feature = "cluster")]
-pub(crate) use background::reduce_sql_for_site;
 pub(crate) use decisions::replay;
 pub use driver::{LeaderClock, LeaderLoop, LeaderOptions, ReplicaView};
 pub(crate) use mailbox::with_control_calls;
 pub use mailbox::{
-    ApplyDecision, DesiredModelVersions, InsightQuery, InsightResponse, JobFeedPage, LeaderHandle, LeaderMessage,
-    LeaderRequest, LeaderResponse, ManagementRequest, ModelJob, PendingResponse, RejectedModelVersions, SessionId,
-    SiteChannel, SiteJobListUpdate, SqlForSite, StreamSourceLocation,
+    ApplyDecision, AssignedJob, DesiredModelVersions, InsightQuery, InsightResponse, JobFeedPage, LeaderHandle,
+    LeaderMessage, LeaderRequest, LeaderResponse, ManagementRequest, ModelJob, PendingResponse, RejectedModelVersions,
+    SessionId, SiteChannel, SiteJobListUpdate, SqlForSite, StreamSourceLocation,
 };
 pub use planning::{PlannerBackend, plan_in_process};
 pub use site_list::warn_of_oversized_list;

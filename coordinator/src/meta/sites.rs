@@ -21,6 +21,9 @@ pub struct SiteRecord {
     /// Those of its labels that its join token has fixed. They also hold for its descendants.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fixed_labels: BTreeMap<String, String>,
+    /// The jobs that a new token or tier has taken from the site. It may still send the rows that it has read for them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_jobs: BTreeSet<JobId>,
     pub version: String,
     pub first_seen_ms: u64,
     /// When the site was last seen. Rounded down to the hour while it is connected.
@@ -116,6 +119,17 @@ impl SitePartsMode {
     }
 }
 
+impl SiteRecord {
+    /// Whether the site or a descendant would match with suitable labels, as far as its token lets it choose them. A site whose
+    /// labels have changed must still send the rows that it has read.
+    fn could_match(&self, name: &str, place: &PlacementConstraint) -> bool {
+        // A pattern matches itself.
+        let mut labels: BTreeMap<String, String> = place.selector.0.iter().cloned().collect();
+        labels.extend(self.fixed_labels.clone());
+        place.matches(self.tier, name, &labels) || place.may_match_descendant(self.tier, name, &self.fixed_labels)
+    }
+}
+
 impl TierSplit {
     /// Whether the local job `id` is this site's part of a parent's job.
     fn is_from_above(&self, id: &JobId) -> bool {
@@ -138,6 +152,18 @@ impl TierSplit {
             place.matches(site.tier, name, &site.labels)
                 || place.may_match_descendant(site.tier, name, &site.fixed_labels)
         })
+    }
+
+    /// Whether a site may send rows over a stream of the job, for itself or a descendant.
+    pub fn admits_sender(&self, name: &str, site: &SiteRecord, stream: &str) -> bool {
+        let origin = self.origins.iter().find(|(bridge, _)| stream == format!("{}/{bridge}", self.job));
+        let places = origin.map_or(self.places.as_slice(), |(_, place)| std::slice::from_ref(place));
+        site.former_jobs.contains(&self.job) || places.iter().any(|place| site.could_match(name, place))
+    }
+
+    /// Whether a site may have run a part of this revision, whatever labels it claims now.
+    pub fn may_have_involved_site(&self, name: &str, site: &SiteRecord) -> bool {
+        site.former_jobs.contains(&self.job) || self.places.iter().any(|place| site.could_match(name, place))
     }
 
     /// Why the rows of a direct child site cannot be delivered, if they are meant for a tier between it and `here`.
@@ -169,6 +195,12 @@ impl JobRecord {
     pub fn sql_revision_for_sites(&self) -> JobRevision {
         let before = self.before.as_ref().and_then(|before| before.text.clone());
         before.unwrap_or_else(|| self.current_sql_revision())
+    }
+
+    /// The splits of the current revision and, while that is on trial, of the one that sites still run.
+    pub fn iter_splits(&self) -> impl Iterator<Item = &TierSplit> {
+        let before = self.before.as_ref().and_then(|before| before.text.as_ref()?.part.as_ref());
+        self.part.iter().chain(before)
     }
 
     /// The SQL revision number that edge sites should run, and how that SQL is split across tiers.
@@ -271,6 +303,18 @@ impl ClusterMetadata {
             jobs: self.jobs.values().filter(concerned).filter_map(JobRecord::build_site_job_list_entry).collect(),
             ended: Vec::new(),
         }
+    }
+
+    /// The `former_jobs` of a site that connects with the record `new`.
+    pub fn list_former_jobs(&self, name: &str, previous: &SiteRecord, new: &SiteRecord) -> BTreeSet<JobId> {
+        let has_other_limits = previous.tier != new.tier || previous.fixed_labels != new.fixed_labels;
+        let splits = self.jobs.values().filter_map(JobRecord::revision_and_split_for_sites).map(|(_, split)| split);
+        splits
+            .filter(|split| {
+                previous.former_jobs.contains(&split.job) || (has_other_limits && split.involves_site(name, previous))
+            })
+            .map(|split| split.job.clone())
+            .collect()
     }
 
     /// Returns the ended job that edge sites know by the id `line`, if they still retain its state for a successor.

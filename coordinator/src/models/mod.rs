@@ -52,6 +52,8 @@ pub struct ModelUsageSnapshot {
 /// A child site's last report on the ML models that it uses.
 struct ChildSiteReport {
     report: ModelReport,
+    /// The models that the site uses only in jobs that were submitted to this coordinator. Its parent would refuse them.
+    local_models: BTreeSet<String>,
     /// The number of the stream that delivered the report, to distinguish a site's successive connections.
     stream: u64,
     /// When the site went offline. None while it is connected.
@@ -166,8 +168,10 @@ impl ModelCoordinator {
     }
 
     /// Stores the model report of a child site.
-    pub fn hear(&self, report: ModelReport, stream: u64) {
-        lock(&self.0.below).insert(report.site.clone(), ChildSiteReport { report, stream, away_since_ms: None });
+    pub fn hear(&self, report: ModelReport, stream: u64, local_models: BTreeSet<String>) {
+        let site = report.site.clone();
+        let heard = ChildSiteReport { report, local_models, stream, away_since_ms: None };
+        lock(&self.0.below).insert(site, heard);
         self.nudge();
     }
 
@@ -182,7 +186,9 @@ impl ModelCoordinator {
     /// it reconnects, and its row counts are retained meanwhile.
     pub fn inherit(&self, reports: Vec<ModelReport>) {
         let away_since_ms = Some(self.now_ms());
-        let offline = |report: ModelReport| (report.site.clone(), ChildSiteReport { report, stream: 0, away_since_ms });
+        let offline = |report: ModelReport| {
+            (report.site.clone(), ChildSiteReport { report, local_models: BTreeSet::new(), stream: 0, away_since_ms })
+        };
         *lock(&self.0.below) = reports.into_iter().map(offline).collect();
     }
 

@@ -55,6 +55,8 @@ struct ModelConsumers {
     references: BTreeSet<ModelReference>,
     /// The versions or aliases of this ML model that jobs at child sites refer to.
     below: BTreeSet<ModelReference>,
+    /// Whether one of those jobs is from this coordinator's parent.
+    is_for_parent: bool,
 }
 
 struct ModelReconciler {
@@ -275,7 +277,9 @@ impl ModelReconciler {
             let report = &site.report;
             let offline_ms = site.away_since_ms.map(|since| now_ms.saturating_sub(since));
             for reference in report.references.iter().filter_map(|text| ModelReference::parse(text)) {
-                below.entry(reference.model.clone()).or_default().below.insert(reference);
+                let users = below.entry(reference.model.clone()).or_default();
+                users.is_for_parent |= !site.local_models.contains(&reference.model);
+                users.below.insert(reference);
             }
             for used in uses::of_site(report, offline_ms.is_some()) {
                 below.entry(used.model.clone()).and_modify(|users| users.uses.push(used));
@@ -289,7 +293,8 @@ impl ModelReconciler {
         for (model, of_sites) in below {
             let mut key = (RegistryKind::Own, model);
             self.read(&key, read).await;
-            if self.models.0.settings.parent.is_some() && self.known[&key].change.number == 0 {
+            if self.models.0.settings.parent.is_some() && of_sites.is_for_parent && self.known[&key].change.number == 0
+            {
                 key.0 = RegistryKind::Mirror;
                 self.read(&key, read).await;
             }

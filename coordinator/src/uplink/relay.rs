@@ -7,11 +7,12 @@
 //! and they end with it. Only streams beyond the parent's limit for that connection get their own.
 
 use crate::access::{ApiCaller, CallerRole};
-use crate::leader::{LeaderHandle, StreamSourceLocation};
+use crate::leader::{LeaderHandle, StreamSourceLocation, list_site_grants};
 use crate::meta::access::member_id;
 use crate::security::CoordinatorCertificates;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{ErrorCode, causes};
+use ef_proto::features::CLUSTER;
 use ef_proto::placement::is_within;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
@@ -99,10 +100,16 @@ impl BridgeRelay {
 
         let stream = stream.to_owned();
         check(&first, &stream, caller.as_deref())?;
-        let subscriber = caller.as_deref().filter(|caller| {
-            caller.right == CallerRole::Member(MemberRole::Site) && matches!(first.body, Some(Body::Subscribe(_)))
-        });
-        let mut next = self.source(&stream, subscriber.map(|site| site.name.clone())).await?;
+        let site = caller.as_deref().filter(|caller| caller.right == CallerRole::Member(MemberRole::Site));
+        let is_subscription = matches!(first.body, Some(Body::Subscribe(_)));
+        if CLUSTER
+            && is_subscription
+            && let Some(site) = site
+        {
+            self.check_subscriber(&site.name, &stream).await?;
+        }
+        let sender = site.filter(|_| !is_subscription).map(|site| site.name.clone());
+        let mut next = self.source(&stream, sender).await?;
         let mut client = BridgeClient::new(next.channel.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         let (forward, forwarded) = mpsc::channel(AHEAD);
         forward.send(first).await.expect("the channel has capacity for one message");
@@ -110,6 +117,9 @@ impl BridgeRelay {
         let up = async {
             while let Some(message) = ups.message().await? {
                 check(&message, &stream, caller.as_deref())?;
+                if matches!(message.body, Some(Body::Subscribe(_))) != is_subscription {
+                    return Err(Status::invalid_argument("a call either sends rows or follows a broadcast table"));
+                }
                 if forward.send(message).await.is_err() {
                     // Forwarding to the next hop has failed. Do not end the call here, because the next hop's response
                     // stream will deliver the reason.
@@ -138,6 +148,15 @@ impl BridgeRelay {
         }
     }
 
+    /// A child site may receive only the broadcast tables that its own parts join.
+    async fn check_subscriber(&self, site: &str, stream: &str) -> Result<(), Status> {
+        if list_site_grants(&self.handle, site).await?.has_broadcast_table(stream) {
+            return Ok(());
+        }
+        // The site tries again, because the job may be about to resume.
+        Err(Status::unavailable(format!("no part of site `{site}` joins the broadcast table `{stream}` at present")))
+    }
+
     /// Waits until the calling site's certificate is revoked.
     async fn revoked(&self, caller: Option<&ApiCaller>) -> Status {
         let Some(ApiCaller { right: CallerRole::Member(MemberRole::Site), name, .. }) = caller else {
@@ -153,8 +172,8 @@ impl BridgeRelay {
         }
     }
 
-    async fn source(&self, stream: &str, subscriber: Option<String>) -> Result<NextHop, Status> {
-        let (way, url) = match self.handle.locate_stream_source(stream.into(), subscriber).await? {
+    async fn source(&self, stream: &str, sender: Option<String>) -> Result<NextHop, Status> {
+        let (way, url) = match self.handle.locate_stream_source(stream.into(), sender).await? {
             StreamSourceLocation::Here => {
                 let none = || {
                     Status::unavailable(

@@ -26,7 +26,9 @@ static REDUCING: Semaphore = Semaphore::const_new(1);
 /// The job's id and revision, and a hash of all else that determines the result.
 type CacheKey = (String, u32, u64);
 
-pub async fn reduce_sql_for_site(SqlForSite { mut text, site, locations }: SqlForSite) -> Result<SiteText> {
+pub async fn reduce_sql_for_site(job: SqlForSite) -> Result<SiteText> {
+    let parts = job.list_parts();
+    let SqlForSite { mut text, site, locations } = job;
     let (Some(whole), Some(site)) = (text.request.take(), site) else { return Ok(text) };
     let inputs = serde_json::to_vec(&(&whole, site.here, &locations)).expect("plain data always serializes");
     let key = (text.job.clone(), text.revision, hash_bytes(&inputs));
@@ -34,9 +36,6 @@ pub async fn reduce_sql_for_site(SqlForSite { mut text, site, locations }: SqlFo
     text.request = find_cached_request(&key);
     if text.request.is_none() {
         let turn = REDUCING.acquire().await.expect("the semaphore is never closed");
-        let lower_locations = locations.iter().filter(|location| location.tier.is_some_and(|tier| tier < site.here));
-        let parts: Vec<JobPartSpec> =
-            [site.clone()].into_iter().chain(lower_locations.map(|location| site.for_location(location))).collect();
 
         // The result is cached even if the site disconnects meanwhile.
         let reducing = tokio::task::spawn_blocking(move || {

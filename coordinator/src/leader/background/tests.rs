@@ -160,6 +160,7 @@ fn division(plants: &[&str]) -> Option<TierSplitContext> {
         tier: Tier::Gateway,
         labels: [("plant".to_string(), plant.to_string())].into(),
         fixed_labels: Default::default(),
+        former_jobs: Default::default(),
         version: "1".into(),
         first_seen_ms: 0,
         seen_ms: 0,

@@ -11,7 +11,7 @@ use super::insight::{InsightQuery, InsightResponse};
 use super::job_feed::JobFeedPage;
 use super::management::{ApplyDecision, ManagementRequest};
 use super::model_jobs::{DesiredModelVersions, ModelJob};
-use super::site_channel::{SiteChannel, SqlForSite};
+use super::site_channel::{AssignedJob, SiteChannel, SqlForSite};
 use super::typed_calls::{typed_calls, unbox};
 use super::{LeaderHandle, PendingResponse};
 use crate::access::ApiCaller;
@@ -65,8 +65,8 @@ pub enum LeaderRequest {
     /// `JOB/OPERATOR`.
     SourceOf {
         stream: String,
-        /// The certified name of the site, if it asks to receive a broadcast table.
-        subscriber: Option<String>,
+        /// The certified name of the site, if it asks to send rows.
+        sender: Option<String>,
     },
     /// Asks how many rows each job at this edge site has not yet sent to the parent coordinator.
     Backlogs,
@@ -257,6 +257,7 @@ pub enum LeaderResponse {
     Backlogs(BTreeMap<JobId, SinkBacklog>),
     /// The SQL of a job revision, for a site.
     SiteText(Box<SqlForSite>),
+    JobsOfSite(Vec<AssignedJob>),
     ModelJobs(Vec<ModelJob>),
     Caller(ApiCaller),
     Token(Token),
@@ -424,8 +425,11 @@ typed_calls! {
     fn get_revision_sql(site: String, wanted: SiteRevision) -> SqlForSite,
         sends LeaderRequest::SiteText { site, wanted },
         expects LeaderResponse::SiteText(response) => *response;
-    fn locate_stream_source(stream: String, subscriber: Option<String>) -> StreamSourceLocation,
-        sends LeaderRequest::SourceOf { stream, subscriber },
+    fn list_jobs_of_site(site: String) -> Vec<AssignedJob>,
+        sends ManagementRequest::JobsOfSite { site }.into(),
+        expects LeaderResponse::JobsOfSite(response) => response;
+    fn locate_stream_source(stream: String, sender: Option<String>) -> StreamSourceLocation,
+        sends LeaderRequest::SourceOf { stream, sender },
         expects LeaderResponse::Source(response) => response;
     /// Submits the parent's job at this site.
     /// The limits for users do not apply: the parent has accepted the job, whose SQL may have set a longer name.

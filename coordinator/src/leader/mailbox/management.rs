@@ -47,6 +47,10 @@ pub enum ManagementRequest {
     HasResidencyRules,
     /// Asks for the values of all jobs that the caller must not see.
     HiddenValues,
+    /// Asks for the jobs that a child site should run or pass on.
+    JobsOfSite {
+        site: String,
+    },
     /// Reports which releases these sites run.
     SiteReleases(BTreeMap<String, SiteRelease>),
 }

@@ -2,7 +2,7 @@
 
 use crate::planner::JobPartSpec;
 use ef_proto::error::Error;
-use ef_proto::placement::PlacementConstraint;
+use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -41,4 +41,34 @@ pub struct SqlForSite {
     pub site: Option<JobPartSpec>,
     /// The job's locations that the site or its descendants may match.
     pub locations: Vec<PlacementConstraint>,
+}
+
+impl SqlForSite {
+    /// The site's own part, followed by those that its descendants may run.
+    pub fn list_parts(&self) -> Vec<JobPartSpec> {
+        let Some(site) = &self.site else { return Vec::new() };
+        let lower_locations =
+            self.locations.iter().filter(|location| location.tier.is_some_and(|tier| tier < site.here));
+        [site.clone()].into_iter().chain(lower_locations.map(|location| site.for_location(location))).collect()
+    }
+}
+
+/// A revision of a job that a site should run or pass on, with all that determines the site's parts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AssignedJob {
+    /// The id by which sites know the job.
+    pub job: String,
+    pub revision: u32,
+    /// The site's tier.
+    pub tier: Tier,
+    /// The job's locations that the site or its descendants may match.
+    pub locations: Vec<PlacementConstraint>,
+    /// Whether this coordinator has the job from its own parent.
+    pub is_from_parent: bool,
+}
+
+impl AssignedJob {
+    pub fn to_revision(&self) -> SiteRevision {
+        SiteRevision { job: self.job.clone(), revision: self.revision, ..SiteRevision::default() }
+    }
 }

@@ -7,11 +7,13 @@ use crate::leader::core::job::residency::{has_uncovered_columns, withhold_errors
 use crate::leader::redaction::Audience;
 use ef_proto::checkpoint::{Manifest, pack};
 use ef_proto::connector::SourceConnector;
+use ef_proto::expr::Expr;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::WorkerId;
 use ef_proto::plan::{ON_TRIAL, OperatorKind, Plan};
 use ef_proto::redaction::{HiddenSecrets, MASK};
 use ef_proto::rpc::{AgentCommand, DeployRequest, RegionPlacement};
+use ef_proto::schema::{DataType, Field};
 use ef_proto::state_transfer::plan_state_transfer;
 use std::collections::BTreeMap;
 
@@ -127,6 +129,32 @@ impl JobController<'_> {
                 self.sites.fill_in_awaited_sites(bridge, job, operator.id);
             }
         }
+        if CLUSTER && has_sites {
+            attribute_sums_to_their_senders(&mut plan);
+        }
         plan.encode()
+    }
+}
+
+/// A federated learner keeps the newest sums of each site, by the name in their first column. That name must be the one with
+/// which the site has connected, or a site could replace the sums of others.
+fn attribute_sums_to_their_senders(plan: &mut Plan) {
+    const SITE_COLUMN: usize = 0;
+
+    let merges_sums = |id| match plan.operator(id).map(|operator| &operator.kind) {
+        Some(OperatorKind::Learn(learn)) => learn.federation.as_ref().is_some_and(|federation| federation.merges),
+        _ => false,
+    };
+    let producers: Vec<_> = plan.edges.iter().filter(|edge| merges_sums(edge.to)).map(|edge| edge.from).collect();
+
+    for operator in plan.operators.iter_mut().filter(|operator| producers.contains(&operator.id)) {
+        if let OperatorKind::Source(source) = &mut operator.kind
+            && matches!(source.connector, SourceConnector::Bridge(_))
+        {
+            let sender_column = source.physical.len();
+            source.physical.fields.push(Field::new("sender", DataType::String, true));
+            source.metadata.push((sender_column, "site".into()));
+            source.project[SITE_COLUMN] = Expr::column(sender_column, DataType::String);
+        }
     }
 }

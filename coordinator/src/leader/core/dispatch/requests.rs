@@ -126,9 +126,9 @@ impl LeaderCore {
                 let record = view.sites.find_site_record(&site);
                 LeaderResponse::SiteText(Box::new(find_sql_for_site(wanted, &site, record, view.meta)?))
             }
-            LeaderRequest::SourceOf { stream, subscriber } => {
-                if CLUSTER && let Some(site) = subscriber {
-                    view.check_site_may_subscribe(&site, &stream)?;
+            LeaderRequest::SourceOf { stream, sender } => {
+                if CLUSTER && let Some(site) = sender {
+                    view.check_site_may_send(&site, &stream)?;
                 }
                 LeaderResponse::Source(view.locate_stream_endpoint(&stream)?)
             }
@@ -231,6 +231,7 @@ impl LeaderCore {
             ManagementRequest::HiddenValues => {
                 LeaderResponse::HiddenValues(view.list_hidden_values(view.meta.jobs.values()))
             }
+            ManagementRequest::JobsOfSite { site } => LeaderResponse::JobsOfSite(view.list_jobs_of_site(&site)?),
             ManagementRequest::SiteReleases(releases) => {
                 self.upgrades.record_site_releases(releases);
                 LeaderResponse::Done

@@ -14,6 +14,7 @@ use crate::leader::site_list::SiteListSize;
 use crate::meta::access::member_id;
 use crate::meta::{ClusterMetadata, MetaCommand, SiteRecord};
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::placement::{Tier, is_within};
 use ef_proto::wire::generated::control::{SiteHello, SiteJob, SiteState};
 use ef_tls::MemberRole;
@@ -57,7 +58,10 @@ impl SiteRegistry {
         let is_same_machine = previous.is_none_or(|previous| is_from_same_machine(&hello, previous));
         let member = meta.access.members.get(&member_id(MemberRole::Site, &name));
         let fixed_labels = member.map(|member| member.labels.clone()).unwrap_or_default();
-        let record = SiteRecord { fixed_labels, ..build_record_from_hello(hello, tier, previous, now) };
+        let mut record = SiteRecord { fixed_labels, ..build_record_from_hello(hello, tier, previous, now) };
+        if CLUSTER && let Some(previous) = previous {
+            record.former_jobs = meta.list_former_jobs(&name, previous, &record);
+        }
 
         let site = self.sites.entry(name.clone()).or_insert_with(|| RegisteredSite::new(record.clone(), now));
         if !is_same_machine && site.link.is_some() {
@@ -117,10 +121,10 @@ impl SiteRegistry {
             site.propose_record(name, outbox);
         }
 
-        losses::report_new_loss_messages(name, previous_jobs, site.reported_jobs(), meta, outbox, now);
+        losses::report_new_loss_messages((name, &site.record), previous_jobs, site.reported_jobs(), meta, outbox, now);
         // The report may name a job that has already ended at this coordinator.
         site.send_job_list_if_changed(name, meta, outbox);
-        Ok(losses::list_grown_loss_counters(previous_jobs, site.reported_jobs(), meta))
+        Ok(losses::list_grown_loss_counters((name, &site.record), previous_jobs, site.reported_jobs(), meta))
     }
 
     /// Returns false if `link` is no longer the site's connection.
@@ -269,6 +273,7 @@ fn build_record_from_hello(hello: SiteHello, tier: Tier, previous: Option<&SiteR
             seen_ms,
             first_seen_ms: now,
             fixed_labels: BTreeMap::new(),
+            former_jobs: BTreeSet::new(),
             below: Default::default(),
             deleted: Default::default(),
             jobs: Vec::new(),

@@ -12,7 +12,7 @@ use super::SiteDirectory;
 use crate::insight::losses::is_diagnosed;
 use crate::leader::core::outbox::{Outbox, event_kind};
 use crate::leader::core::workers::truncate_error_message;
-use crate::meta::{ClusterMetadata, JobRecord};
+use crate::meta::{ClusterMetadata, JobRecord, SiteRecord};
 use ef_proto::checkpoint::LossCounts;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::JobId;
@@ -129,6 +129,7 @@ fn has_any_counter_changed(old: &Option<Losses>, new: &Option<Losses>, is_change
 
 /// Lists only the counters that `efctl why` reports.
 pub(super) fn list_grown_loss_counters(
+    site: (&str, &SiteRecord),
     previous: &[SiteJob],
     current: &[SiteJob],
     meta: &ClusterMetadata,
@@ -142,7 +143,7 @@ pub(super) fn list_grown_loss_counters(
         for counter in Counter::ALL {
             if is_diagnosed(counter)
                 && new[counter] > old[counter]
-                && let Some(job) = find_active_job_of_report(report, meta)
+                && let Some(job) = find_active_job_of_report(site, report, meta)
             {
                 grown.push(GrownLossCounter { job_id: job.id.clone(), counter });
             }
@@ -153,7 +154,7 @@ pub(super) fn list_grown_loss_counters(
 
 /// Records a site's new messages about lost rows as events of the affected jobs.
 pub(super) fn report_new_loss_messages(
-    site: &str,
+    site @ (name, _): (&str, &SiteRecord),
     previous: &[SiteJob],
     current: &[SiteJob],
     meta: &ClusterMetadata,
@@ -164,9 +165,9 @@ pub(super) fn report_new_loss_messages(
         let old_messages = find_report_on_same_job(previous, report).map(loss_messages).unwrap_or_default();
         for message in loss_messages(report) {
             if !old_messages.contains(message)
-                && let Some(job) = find_active_job_of_report(report, meta)
+                && let Some(job) = find_active_job_of_report(site, report, meta)
             {
-                propose_site_loss_event(job, site, message, outbox, now);
+                propose_site_loss_event(job, name, message, outbox, now);
             }
         }
     }
@@ -188,10 +189,16 @@ fn propose_site_loss_event(job: &JobRecord, site: &str, site_message: &str, outb
     }
 }
 
-/// Sites know a job by its original id, assigned where the job was first submitted.
-fn find_active_job_of_report<'a>(report: &SiteJob, meta: &'a ClusterMetadata) -> Option<&'a JobRecord> {
-    meta.jobs.values().find(|job| {
-        !job.state.has_ended() && job.revision_and_split_for_sites().is_some_and(|(_, split)| split.job.0 == report.job)
+/// Sites know a job by its original id, assigned where the job was first submitted. None if the site cannot have run the job.
+fn find_active_job_of_report<'a>(
+    (name, record): (&str, &SiteRecord),
+    report: &SiteJob,
+    meta: &'a ClusterMetadata,
+) -> Option<&'a JobRecord> {
+    meta.jobs.values().filter(|job| !job.state.has_ended()).find(|job| {
+        let Some((_, split)) = job.revision_and_split_for_sites() else { return false };
+        let had_other_sql = job.revision > 1; // which may have selected the site
+        split.job.0 == report.job && (had_other_sql || split.may_have_involved_site(name, record))
     })
 }
 

@@ -6,8 +6,9 @@ use super::ClusterView;
 use super::workers::find_worker_of_subtask;
 use crate::leader::core::job::JobExecution;
 use crate::leader::core::job::plans::receives_from_sites;
-use crate::leader::mailbox::StreamSourceLocation;
+use crate::leader::mailbox::{AssignedJob, StreamSourceLocation};
 use crate::meta::JobRecord;
+use crate::meta::access::member_id;
 use ef_proto::compact::CompactCollect;
 use ef_proto::connector::SourceConnector;
 use ef_proto::error::{Error, ErrorCode};
@@ -16,6 +17,7 @@ use ef_proto::ids::JobId;
 use ef_proto::plan::{OperatorKind, PlanOperator};
 use ef_proto::rpc::SinkBacklog;
 use ef_proto::wire::generated::control::{ListSitesResponse, Site, TableCopy};
+use ef_tls::MemberRole;
 use std::collections::BTreeMap;
 
 impl ClusterView<'_> {
@@ -35,20 +37,39 @@ impl ClusterView<'_> {
         ListSitesResponse { sites: self.list_sites(now), deleted }
     }
 
-    /// A child site may receive a broadcast table only for a job that it should run. Stream names start with the job's id.
-    pub fn check_site_may_subscribe(&self, site: &str, stream: &str) -> Result<(), Error> {
-        let job_id = stream.split('/').next().unwrap_or_default();
-        let mut splits = self.meta.jobs.values().filter_map(JobRecord::revision_and_split_for_sites);
-        let is_involved = self
-            .sites
-            .find_site_record(site)
-            .is_some_and(|record| splits.any(|(_, split)| split.job.0 == job_id && split.involves_site(site, record)));
+    /// The jobs that a child site should run or pass on. Fails if it has been revoked.
+    pub fn list_jobs_of_site(&self, site: &str) -> Result<Vec<AssignedJob>, Error> {
+        self.access_control().check_member_certificate(&member_id(MemberRole::Site, site), None)?;
+        let Some(record) = self.sites.find_site_record(site) else { return Ok(Vec::new()) };
 
-        if is_involved {
+        let mut assigned = Vec::new();
+        for job in self.meta.jobs.values() {
+            let Some((revision, split)) = job.revision_and_split_for_sites() else { continue };
+            let locations: Vec<_> = split.iter_places_of_site(site, record).cloned().collect();
+            if !locations.is_empty() {
+                let is_from_parent = job.job_id_at_parent().is_some();
+                let tier = record.tier;
+                assigned.push(AssignedJob { job: split.job.0.clone(), revision, tier, locations, is_from_parent });
+            }
+        }
+        Ok(assigned)
+    }
+
+    /// A child site may send rows only over the streams of its own parts. Stream names start with the job's id. A stream of
+    /// an unknown job can only be relayed to the parent, which checks this coordinator in turn.
+    pub fn check_site_may_send(&self, site: &str, stream: &str) -> Result<(), Error> {
+        let job_id = stream.split('/').next().unwrap_or_default();
+        let all_splits = self.meta.jobs.values().flat_map(JobRecord::iter_splits);
+        let splits: Vec<_> = all_splits.filter(|split| split.job.0 == job_id).collect();
+        let record = self.sites.find_site_record(site);
+
+        let is_admitted =
+            record.is_some_and(|record| splits.iter().any(|split| split.admits_sender(site, record, stream)));
+        if splits.is_empty() || is_admitted {
             return Ok(());
         }
-        // The site tries again, because the job may be about to resume.
-        Err(Error::new(ErrorCode::Unavailable, format!("the site `{site}` runs no part of job `{job_id}` at present")))
+        // The site tries again, because it may not have registered yet.
+        Err(Error::new(ErrorCode::Unavailable, format!("no part of site `{site}` sends the stream `{stream}`")))
     }
 
     /// Finds the worker that runs the source that reads this stream from sites, or the sink that publishes it to them.

@@ -19,9 +19,8 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     let ask_for_sql = |site: &str| LeaderRequest::SiteText { site: site.into(), wanted: wanted.clone() };
     let Ok(LeaderResponse::SiteText(other)) = answer(&mut cluster, ask_for_sql("unknown")) else { panic!() };
     assert_eq!((other.site, other.locations), (None, vec![]));
-    let subscribe =
-        |site: &str| LeaderRequest::SourceOf { stream: format!("{job}/00ab"), subscriber: Some(site.into()) };
-    assert!(answer(&mut cluster, subscribe(&name)).is_ok() && answer(&mut cluster, subscribe("unknown")).is_err());
+    let send = |site: &str| LeaderRequest::SourceOf { stream: format!("{job}/00ab"), sender: Some(site.into()) };
+    assert!(answer(&mut cluster, send(&name)).is_ok() && answer(&mut cluster, send("unknown")).is_err());
     let Ok(LeaderResponse::SiteText(whole)) = answer(&mut cluster, ask_for_sql(&name)) else { panic!() };
     assert_eq!(whole.site.map(|part| (part.site, part.here)), Some((name.clone(), Tier::Gateway)));
     let request = whole.text.request.expect("a text");

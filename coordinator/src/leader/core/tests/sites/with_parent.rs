@@ -97,7 +97,7 @@ fn source_of_a_stream_is_where_it_is_deployed() {
     use ef_proto::connector::SourceConnector::Bridge;
     let mut plan = plan_of(PARENT_MIRROR, 1, &[]);
     let source = |cluster: &mut ScriptedCluster| {
-        answer(cluster, LeaderRequest::SourceOf { stream: "pumps-1/00ab".into(), subscriber: None })
+        answer(cluster, LeaderRequest::SourceOf { stream: "pumps-1/00ab".into(), sender: None })
     };
     let mut cluster = ScriptedCluster::new();
     cluster.submit("by-hand", &plan);
