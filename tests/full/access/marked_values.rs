@@ -203,10 +203,18 @@ fn state_with_restricted_columns_waits_for_a_site() {
     let refused = cluster.efctl(&["submit", &changed, "--replace", &copying, "--allow-non-restored-state"]);
     assert!(refused.code != Some(0) && refused.stderr.contains(reason), "{refused:?}");
 
+    let savepoint = cluster.stop_with_savepoint(&copying);
+    let from_savepoint = ["submit", &changed, "--from-savepoint", &savepoint, "--allow-non-restored-state"];
+    let refused = cluster.efctl(&from_savepoint);
+    assert!(refused.code != Some(0) && refused.stderr.contains(reason), "{refused:?}");
+
     let parent = cluster.url().to_owned();
     let site = ServeProcess::start(&work.path().join("site"), &["--site", "a", "--parent", &parent]);
     assert!(wait::until(PATIENCE, || site.ctl.job_state("waiting").is_some()), "{}", site.tail());
     site.ctl.wait_checkpoint("waiting", 1);
+    // The savepoint's state would keep the job on its workers.
+    let refused = cluster.efctl(&from_savepoint);
+    assert!(refused.code != Some(0) && refused.stderr.contains(reason), "{refused:?}");
     assert_stores_no_mark(&cluster.state_files(), &[PLATE]);
 }
 

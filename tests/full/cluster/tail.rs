@@ -146,18 +146,39 @@ fn gateway_worker_sends_no_result_unasked() {
 fn restricted_columns_of_a_gateway_worker_are_withheld() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let cluster = start_with_gateway_worker(work.path());
-    // Only a job that has state already may keep restricted columns in it on a worker.
-    let job = submit_job(&cluster, "", ", 'tier' = 'gateway'");
-    await_table(&cluster, "totals", to_json_rows(&[("a", 40), ("b", 20)]), "");
-    let savepoint = cluster.stop_with_savepoint(&job);
-    let sql = std::fs::read_to_string(cluster.directory().join("lines.sql")).expect("it was submitted");
-    let sql = sql.replace("'gateway'", "'gateway', 'residency.columns' = 'line'");
-    cluster.wait_state(&cluster.submit("lines", &sql, &["--from-savepoint", &savepoint]), "RUNNING", PATIENCE);
+    let [parts, moves] = ["in", "moves"].map(|name| cluster.directory().join(name));
+    [&parts, &moves].into_iter().for_each(|input| std::fs::create_dir(input).expect("the directory is writable"));
+    add_input(&cluster, "1.json", &[("a", 1), ("b", 2), ("a", 2)]);
+    let changes = [
+        json!({ "op": "c", "after": { "line": "a", "n": 1 } }),
+        json!({ "op": "c", "after": { "line": "b", "n": 2 } }),
+        json!({ "op": "u", "before": { "line": "a", "n": 1 }, "after": { "line": "a", "n": 3 } }),
+    ];
+    let lines = changes.map(|change| format!("{change}\n")).concat();
+    std::fs::write(moves.join("1.json"), lines).expect("the directory is writable");
 
-    let without_line = |n: i64| json!({ "line": null, "n": n });
-    await_table(&cluster, "totals", [20, 40].map(without_line).into(), "");
-    add_input(&cluster, "0.json", &[("d", 5)]);
-    await_table(&cluster, "largest", vec![without_line(5)], "since the job was restored");
+    // Such a worker may keep no restricted value in its state. So `totals`, which is read from the state of its GROUP BY,
+    // only counts them, and `places` gets its updates from the source.
+    let source = |name: &str, path: &Path, format: &str| {
+        format!(
+            "CREATE TABLE {name} (line STRING, n INT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = '{format}',
+               'source.monitor-interval' = '50 ms', 'tier' = 'gateway', 'residency.columns' = 'line');",
+            path.display()
+        )
+    };
+    let sql = format!(
+        "SET 'execution.checkpointing.interval' = '500 ms'; {} {}
+         CREATE TABLE totals (n INT, lines BIGINT) WITH ('connector' = 'blackhole');
+         CREATE TABLE places (line STRING, n INT) WITH ('connector' = 'blackhole');
+         INSERT INTO totals SELECT n, COUNT(line) FROM parts GROUP BY n;
+         INSERT INTO places SELECT line, 10 * n FROM moves;",
+        source("parts", &parts, "json"),
+        source("moves", &moves, "debezium-json")
+    );
+    cluster.wait_state(&cluster.submit("lines", &sql, &[]), "RUNNING", PATIENCE);
+
+    await_table(&cluster, "places", [20, 30].map(|n| json!({ "line": null, "n": n })).into(), "");
+    await_table(&cluster, "totals", [1, 2].map(|n| json!({ "n": n, "lines": n })).into(), "");
 
     // A source's rows are sampled only from the first request on.
     let mut file_number = 1;

@@ -74,7 +74,7 @@ impl LeaderCore {
         }
     }
 
-    /// Such a job is planned again when a site connects. One that has state already continues where it ran.
+    /// Such a job is planned again when a site connects. A job with state is refused such a plan instead.
     fn explain_why_job_waits_for_site(&self, job_id: &JobId) -> Option<String> {
         self.meta.jobs.get(job_id).filter(|job| !job.has_run())?;
         explain_why_plan_needs_site(&self.executions.get(job_id)?.plan, self.config.tier)

@@ -15,6 +15,7 @@ use crate::consent::{self, Consent};
 use crate::leader::core::controller::PREVIEW_TIMEOUT_MS;
 use crate::leader::core::effects::LeaderEffect;
 use crate::leader::core::job::notices::report_unrestored_state;
+use crate::leader::core::job::residency::explain_why_plan_needs_site;
 use crate::leader::core::tier_split::{choose_tier_split, parse_tier_split_from_parent};
 use crate::leader::core::views::ClusterView;
 use crate::leader::mailbox::LeaderResponse;
@@ -25,6 +26,7 @@ use ef_proto::features::CLUSTER;
 use ef_proto::ids::JobId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::placement::Tier;
+use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{ExplainRequest, SubmitRequest, SubmitResponse};
 use std::collections::BTreeSet;
 
@@ -188,6 +190,10 @@ impl RequestHandler<'_> {
             return self.start_planning_job(request, submitted.job, submitted.owned);
         }
 
+        if CLUSTER && submitted.restore.is_some() {
+            check_restored_job_needs_no_site(&submitted, self.view.config.tier)?;
+        }
+
         let mut state_mapping = Vec::new();
         if let LeaderResponse::Submit(response) = &mut response {
             if CLUSTER {
@@ -267,6 +273,12 @@ impl RequestHandler<'_> {
             response.notices.push(format!("tables in tier {tier} run at the sites of this tier, and not on {workers}"));
         }
     }
+}
+
+/// A job without state waits for the site that it needs. One with state cannot, because state does not move to sites.
+fn check_restored_job_needs_no_site(submitted: &SubmittedJob, here: Tier) -> Result<(), Error> {
+    let Some(reason) = explain_why_plan_needs_site(&Plan::decode(&submitted.plan)?, here) else { return Ok(()) };
+    Err(Error::invalid(format!("{reason}. Saved state cannot move to a site, so submit the job without it")))
 }
 
 /// Returns the job id under which an edge site runs its part of the parent's job. Connectors derive names in external
