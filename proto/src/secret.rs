@@ -155,7 +155,7 @@ impl fmt::Display for SecretString {
 /// Whether a variable may hold a credential, judging by its name and value: a URL with a login or a query counts as one.
 pub fn looks_like_credential(name: &str, value: &str) -> bool {
     let text = format!("{name}={value}").to_lowercase();
-    let words = ["pass", "pw", "secret", "token", "key", "auth", "credential", "bearer", "@", "?"];
+    let words = ["pass", "pw", "secret", "token", "key", "auth", "credential", "bearer", "salt", "@", "?"];
     words.iter().any(|word| text.contains(word))
 }
 

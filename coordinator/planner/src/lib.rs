@@ -42,7 +42,7 @@ pub use logical::catalog::{
 #[cfg(feature = "sql")]
 pub use logical::nodes::{TimeAttribute, WindowTvf};
 #[cfg(feature = "sql")]
-pub use reduce::{ReducedSql, reduce_sql_to_parts};
+pub use reduce::{ReducedSql, check_site_gets_no_foreign_credential, reduce_sql_to_parts};
 pub use replace::bridges::{self, PlannedBridges};
 pub use replace::meaning::{ColumnNames, StateMeaning, StateMeanings, inherit_state};
 pub use replace::origins::translate_bridge_origins;

@@ -288,3 +288,42 @@ fn secrets_and_variables_reach_no_viewer_and_no_site_that_does_not_need_them() {
         "the job's record has it"
     );
 }
+
+#[test]
+fn values_on_the_cloud_side_of_a_query_do_not_reach_the_site() {
+    let cloud = SecuredCloud::start(&[]);
+    let gateway = cloud.add_site("plant-a", &[], &[]);
+    let tables = "SET 'execution.checkpointing.interval' = '500 ms';
+        CREATE TABLE ticks (n INT, p AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '5',
+          'fields.n.min' = '1', 'fields.n.max' = '1', 'tier' = 'gateway');";
+    let variables =
+        [format!("salt={API_KEY}"), format!("quoted='{CLOUD_VARIABLE}'"), format!("skipped={SITE_VARIABLE}")];
+    let flags: Vec<&str> = variables.iter().flat_map(|variable| ["-D", variable]).collect();
+
+    let salted = format!(
+        "{tables} CREATE TABLE shown (v STRING) WITH ('connector' = 'print');
+         INSERT INTO shown SELECT CONCAT('${{salt}}', ${{quoted}}, '{LITERAL}', CAST(MAX(n) AS STRING)) FROM ticks
+         WHERE CAST(n AS STRING) || 'x' <> '${{skipped}}';"
+    );
+    cloud.admin.submit("salted", &salted, &flags);
+    let result = format!("{API_KEY}{CLOUD_VARIABLE}{LITERAL}1");
+    assert!(wait::until(PATIENCE, || cloud.process.read_output().contains(&result)), "{}", cloud.process.tail());
+
+    // The id of a broadcast table, which the site must know, depends on the expressions that compute it.
+    let broadcast = format!(
+        "{tables} CREATE TABLE rules (n INT, rule STRING) WITH ('connector' = 'filesystem', 'path' = 'in',
+           'format' = 'json', 'source.monitor-interval' = '1 s', 'tier' = 'cloud');
+         CREATE VIEW signed AS SELECT n, MAX(SHA256(rule || '${{salt}}')) AS digest FROM rules GROUP BY n;
+         CREATE TABLE shown (digest STRING) WITH ('connector' = 'print', 'tier' = 'gateway');
+         INSERT INTO shown SELECT digest FROM ticks JOIN signed FOR SYSTEM_TIME AS OF ticks.p ON ticks.n = signed.n;"
+    );
+    let file = cloud.admin.write_sql("broadcast", &broadcast);
+    for replacement in [&[][..], &["--replace", "salted"]] {
+        let refused = cloud.admin.efctl(&[&["submit", file.as_str()], &flags[..], replacement].concat());
+        assert!(refused.code != Some(0) && refused.stderr.contains("${secret:salt}"), "{refused:?}");
+        assert_shows_no_mark("the error", &refused.stderr, &[API_KEY]);
+    }
+
+    assert_stores_no_mark(gateway.ctl.directory(), &[API_KEY, CLOUD_VARIABLE, LITERAL]);
+    assert!(!list_files_with_mark(gateway.ctl.directory(), SITE_VARIABLE).is_empty(), "its own filter needs it");
+}

@@ -120,6 +120,14 @@ impl Script {
             .filter(|tokens| tokens.first().is_some_and(|first| !first.is_symbol(";")))
     }
 
+    pub fn read_text(&self, range: Range<usize>) -> String {
+        self.characters[range].iter().collect()
+    }
+
+    pub fn read_whole_text(&self) -> String {
+        self.characters.iter().collect()
+    }
+
     /// Whether the job names a checkpoint directory. The settings of the object store are then those of that directory.
     pub fn has_own_checkpoint_store(&self) -> bool {
         self.list_statements().any(|tokens| parse_setting_key(tokens).is_some_and(|key| key == job_config::DIR))

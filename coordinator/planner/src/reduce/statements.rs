@@ -1,12 +1,11 @@
-//! Proposes to remove the comments and statements that a site's parts do not need, and to replace the variables that
-//! only other parts of the remaining queries use.
+//! Proposes to remove the comments and statements that a site's parts do not need.
 //!
 //! The proposals go by the names that a statement mentions, so they may keep a statement without need.
 
 use super::script::{Edit, Script, Token, TokenKind, parse_setting_key};
 use crate::text::name::strip_options_hint;
-use ef_proto::plan::{self, Plan};
-use std::collections::{BTreeMap, BTreeSet};
+use ef_proto::plan::Plan;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The prefix of the settings of the object store for checkpoints.
@@ -113,41 +112,4 @@ pub fn propose_removals(script: &Script, used_tables: &BTreeSet<String>, plans: 
 
     let comments: Edit = script.comments.iter().map(|range| (range.clone(), String::new())).collect();
     [comments].into_iter().chain(unneeded.map(|(statement, _)| statement.remove())).collect()
-}
-
-/// Proposes a stand-in for each of `remaining` that is a number or part of a string in a query, a view or a model, and
-/// that the plans do not show.
-pub fn propose_variable_stand_ins(script: &Script, remaining: &BTreeMap<String, String>, plans: &[Plan]) -> Vec<Edit> {
-    let shown: String = plans.iter().map(plan::text).collect();
-    // Some options of tables and some settings have an effect that no plan shows.
-    let options = super::options::list_option_ranges(script);
-    let settings = script.list_statements().filter(|tokens| parse_setting_key(tokens).is_some());
-    let fixed: Vec<Range<usize>> = settings.map(|tokens| Statement::new(tokens).range()).chain(options).collect();
-
-    let mut edits = Vec::new();
-    for (name, value) in remaining.iter().filter(|(_, value)| !value.is_empty() && !contains_word(&shown, value)) {
-        let is_number = value.parse::<f64>().is_ok();
-        let stand_in = if is_number { "1" } else { "withheld" };
-
-        let uses = script.substitutions.iter().filter(|used| used.name == *name).map(|used| &used.range);
-        let replaced = uses
-            .filter(|range| !fixed.iter().any(|fixed| fixed.start <= range.start && range.start < fixed.end))
-            .filter(|range| is_number || is_within_string(script, range));
-        edits.push(replaced.map(|range| (range.clone(), stand_in.to_owned())).collect());
-    }
-    edits
-}
-
-fn is_within_string(script: &Script, range: &Range<usize>) -> bool {
-    let token = script.tokens.get(script.tokens.partition_point(|token| token.range.end <= range.start));
-    token.is_some_and(|token| {
-        token.kind == TokenKind::Text && token.range.start < range.start && range.end < token.range.end
-    })
-}
-
-fn contains_word(text: &str, word: &str) -> bool {
-    text.match_indices(word).any(|(start, _)| {
-        !text[..start].ends_with(char::is_alphanumeric)
-            && !text[start + word.len()..].starts_with(char::is_alphanumeric)
-    })
 }

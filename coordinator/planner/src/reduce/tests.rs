@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::contract::options::JobPartSpec;
+use crate::run::plan_part;
 use crate::tests::AnyModel;
 use ef_proto::placement::Tier;
 
@@ -162,6 +163,60 @@ fn variable_of_the_cloud_side_of_a_query_is_replaced() {
     );
 
     assert_eq!(reduced.vars.keys().collect::<Vec<_>>(), ["broker", "n", "skipped"]);
+}
+
+#[test]
+fn values_of_any_form_on_the_cloud_side_of_a_query_are_replaced() {
+    for (expression, value, hidden) in [
+        ("SHA256(pump || ${salt})", "'CANARY'", "CANARY"),
+        ("${salt}", "SHA256('CANARY' || pump || 'CANARY2')", "CANARY"),
+        ("SHA256(pump || 'CANARY')", "", "CANARY"),
+        ("SHA256(pump || 'CANARY-${salt}')", "CANARY", "CANARY"),
+        ("SHA256(pump || '${salt}')", "pump", "'pump'"),
+        ("CAST(COUNT(*) * 8675309 AS STRING)", "", "8675309"),
+        ("CAST(COUNT(*) * ${salt} AS STRING)", "-867.5309", "5309"),
+        ("CAST(COUNT(*) * CAST('${salt}' AS BIGINT) AS STRING)", "8675309", "8675309"),
+        ("IF(window_end > TIMESTAMP '${salt}', pump, '')", "2031-03-14 07:00:00", "2031"),
+        ("JSON_VALUE(pump, '${salt}')", "$.CANARY", "CANARY"),
+    ] {
+        let statements = format!(
+            "CREATE TABLE sent (digest STRING) WITH ('connector' = 'print');
+             INSERT INTO sent SELECT {expression} FROM TUMBLE(TABLE readings, DESCRIPTOR(ts), INTERVAL '1' MINUTE)
+             WHERE pump <> 'own literal' GROUP BY pump, window_start, window_end;"
+        );
+        let ReducedSql { sql, vars } = assert_gateway_gets_no_canary(&statements, &[("salt", value)]);
+        assert!(!sql.contains(hidden) && sql.contains("'own literal'") && vars.len() == 1, "{sql}\n{vars:?}");
+    }
+}
+
+#[test]
+fn credential_is_refused_only_if_a_site_would_get_it_without_using_it() {
+    let check = |statements: &str, name: &str| {
+        let sql = format!(
+            "{READINGS} CREATE TABLE sent (pump STRING) WITH ('connector' = 'print');
+             CREATE TABLE limits (pump STRING, v DOUBLE) WITH ('connector' = 'filesystem', 'path' = 'limits',
+                 'format' = 'json', 'source.monitor-interval' = '1 s', 'tier' = 'cloud');
+             {}",
+            statements.replace("NAME", name)
+        );
+        let vars =
+            [(name, "Turkey"), ("broker", "b")].map(|(name, value)| (name.to_string(), value.to_string())).into();
+        check_site_gets_no_foreign_credential(&sql, &vars, &[select_part(Tier::Gateway, "a")], &AnyModel)
+    };
+    let broadcast = "CREATE VIEW hashed AS SELECT SHA256(pump || '${NAME}') AS pump, MAX(v) AS v
+        FROM limits GROUP BY SHA256(pump || '${NAME}');
+        INSERT INTO alerts SELECT r.pump, h.v FROM readings r JOIN hashed FOR SYSTEM_TIME AS OF r.p h ON r.pump = h.pump;";
+
+    let error = check(broadcast, "salt").expect_err("the id of the table depends on it").to_string();
+    assert!(
+        error.contains("variable `salt`") && error.contains("${secret:salt}") && !error.contains("Turkey"),
+        "{error}"
+    );
+    assert_eq!(check(broadcast, "country"), Ok(()));
+
+    let also_at_site = broadcast.replace("ON r.pump", "ON SHA256(r.pump || UPPER('${NAME}'))");
+    assert_eq!(check(&also_at_site, "salt"), Ok(()));
+    assert_eq!(check("INSERT INTO sent SELECT SHA256(MAX(pump) || '${NAME}') FROM readings;", "salt"), Ok(()));
 }
 
 #[test]

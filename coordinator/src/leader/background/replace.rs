@@ -67,6 +67,11 @@ pub async fn plan_replacement(
     if CLUSTER && (input.sql != job.sql || input.vars != job.vars) {
         site_lookups::check_lookups_name_their_tier(&input, split.as_ref(), split_context).await?;
     }
+    // A job without a split has waited for its first site.
+    #[cfg(feature = "sql")]
+    if input.sql != job.sql || input.vars != job.vars || job.part.is_none() {
+        super::site_sql::check_sites_get_no_foreign_credential(&input, split.as_ref(), split_context).await?;
+    }
 
     let old_plan = Plan::decode(&job.plan)?;
     // A changed operator has a new id. Record in the plan whose state it takes over.

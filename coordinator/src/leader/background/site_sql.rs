@@ -4,12 +4,15 @@
 //! This takes several runs of the planner. Sites that run the same parts get the same SQL, so the results are cached.
 
 use super::Result;
-use super::plan_input::UNKNOWN_FINGERPRINT;
+use super::plan_input::{PlanInput, UNKNOWN_FINGERPRINT};
+use super::tier_split::{TierSplitContext, build_options_for_location};
 use crate::leader::mailbox::SqlForSite;
 use crate::leader::planning::SubmittedFiles;
+use crate::meta::TierSplit;
 use crate::planner::{self, JobPartSpec, PlanOptions, PlannerEdition, ReducedSql, bridges};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::keys::hash_bytes;
+use ef_proto::placement::PlacementConstraint;
 use ef_proto::wire::generated::control::{SiteText, SubmitRequest};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -46,6 +49,39 @@ pub async fn reduce_sql_for_site(job: SqlForSite) -> Result<SiteText> {
         text.request = Some(reducing.await.map_err(|e| Error::new(ErrorCode::Internal, format!("planning: {e}")))??);
     }
     Ok(text)
+}
+
+/// Refuses new SQL that would give a site a credential of another part. Only the coordinator that the job was submitted to
+/// checks this, so that sites run whatever it has accepted.
+pub async fn check_sites_get_no_foreign_credential(
+    input: &PlanInput,
+    split: Option<&TierSplit>,
+    split_context: Option<&TierSplitContext>,
+) -> Result<()> {
+    let (Some(split), Some(context)) = (split, split_context.filter(|context| context.cut.is_top_tier())) else {
+        return Ok(());
+    };
+
+    let select_part = |location: &PlacementConstraint| PlanOptions {
+        edition: input.edition,
+        is_for_cluster: true,
+        ..build_options_for_location(location, &context.cut)
+    };
+    let mut parts_by_location = Vec::new();
+    for location in &split.places {
+        let lower_locations = split.places.iter().filter(|other| other.tier < location.tier);
+        parts_by_location.push([location].into_iter().chain(lower_locations).map(select_part).collect::<Vec<_>>());
+    }
+
+    let sql = input.sql.clone();
+    let vars = input.vars.clone();
+    let files = SubmittedFiles::new(input.models.clone());
+    let checking = tokio::task::spawn_blocking(move || {
+        let mut sites = parts_by_location.iter();
+        sites.try_for_each(|parts| planner::check_site_gets_no_foreign_credential(&sql, &vars, parts, &files))
+    });
+    let checked = checking.await.map_err(|e| Error::new(ErrorCode::Internal, format!("planning: {e}")))?;
+    checked.map_err(|error| Error::invalid(input.hide_credentials(error.to_string())))
 }
 
 fn find_cached_request(key: &CacheKey) -> Option<SubmitRequest> {

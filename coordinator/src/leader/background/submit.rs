@@ -114,6 +114,10 @@ pub async fn plan_submission(
     if CLUSTER && !keeps_sql {
         site_lookups::check_lookups_name_their_tier(&input, split.as_ref(), split_context).await?;
     }
+    #[cfg(feature = "sql")]
+    if !keeps_sql || predecessor.as_ref().is_some_and(|predecessor| predecessor.input.vars != input.vars) {
+        super::site_sql::check_sites_get_no_foreign_credential(&input, split.as_ref(), split_context).await?;
+    }
 
     if savepoint_manifest.is_some() {
         let old_input = predecessor.as_ref().map(|predecessor| &predecessor.input);
