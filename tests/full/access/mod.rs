@@ -9,5 +9,6 @@ mod secured_fleet;
 pub mod security;
 mod server;
 pub mod shared_secrets;
+mod site_calls;
 pub mod site_identity;
 pub mod slow_clients;

@@ -33,7 +33,7 @@ pub fn check_site_gets_no_foreign_credential(
     };
     let mut credentials = values::list_variables(&script);
     credentials
-        .retain(|name, value| is_credential(name) && value.iter_texts().any(|text| text.len() >= HIDDEN_CHARS_MIN));
+        .retain(|name, value| is_credential(name) && value.iter_values().any(|text| text.len() >= HIDDEN_CHARS_MIN));
     if credentials.is_empty() {
         return Ok(());
     }
@@ -70,7 +70,7 @@ fn is_sent_without_use(search: &EditSearch, name: &str, value: &ReplaceableValue
         Some(changed) => list_computations(&changed) == list_computations(&search.plans),
         None => {
             let shown = describe_plans(&search.plans);
-            !value.iter_texts().all(|text| shown.contains(text))
+            !value.iter_values().all(|text| shown.contains(text))
         }
     }
 }

@@ -28,10 +28,10 @@ impl ReplaceableValue {
     }
 
     pub fn is_changed_by(&self, attempt: usize) -> bool {
-        self.iter_texts().all(|value| choose_stand_in(value, self.number, attempt) != value)
+        self.iter_values().all(|value| choose_stand_in(value, self.number, attempt) != value)
     }
 
-    pub fn iter_texts(&self) -> impl Iterator<Item = &str> {
+    pub fn iter_values(&self) -> impl Iterator<Item = &str> {
         self.uses.iter().map(|(_, value)| value.as_str())
     }
 }

@@ -158,3 +158,39 @@ fn attribute_sums_to_their_senders(plan: &mut Plan) {
         }
     }
 }
+
+#[cfg(all(test, feature = "sql"))]
+mod tests {
+    use super::*;
+    use crate::no_models::NoModels;
+    use crate::planner::{JobPartSpec, PlanOptions, plan};
+    use ef_proto::placement::Tier;
+
+    #[test]
+    fn sums_have_the_name_of_their_sender_whatever_they_claim() {
+        let sql = "CREATE TABLE t (x DOUBLE, y INT) WITH ('connector' = 'datagen', 'tier' = 'gateway');
+            CREATE MODEL m INPUT (x DOUBLE) OUTPUT (p DOUBLE) WITH ('provider' = 'learn',
+              'algorithm' = 'logistic-regression', 'federated' = 'true', 'publish.interval' = '1 s');
+            CREATE TABLE o WITH ('connector' = 'blackhole', 'tier' = 'gateway') AS
+            SELECT p FROM ML_LEARN(TABLE t, MODEL m, DESCRIPTOR(y), DESCRIPTOR(x));";
+        let cloud = JobPartSpec {
+            job: "j".into(),
+            tiers: vec![Tier::Gateway, Tier::Cloud],
+            here: Tier::Cloud,
+            site: String::new(),
+            labels: BTreeMap::new(),
+            slices: true,
+            continued: BTreeMap::new(),
+            columns: BTreeMap::new(),
+        };
+        let options = PlanOptions { cut: Some(cloud), ..PlanOptions::default() };
+        let mut planned = plan(sql, &BTreeMap::new(), options, &NoModels).expect("it is accepted");
+
+        attribute_sums_to_their_senders(&mut planned);
+
+        let deployed = Plan::decode(&planned.encode()).expect("it is still valid");
+        let OperatorKind::Source(source) = &deployed.operators[0].kind else { panic!("{deployed:?}") };
+        assert_eq!(source.metadata, [(4, "site".to_string())]);
+        assert_eq!(source.project[0], Expr::column(4, DataType::String));
+    }
+}
