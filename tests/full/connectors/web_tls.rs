@@ -121,3 +121,26 @@ fn server_must_have_the_key_of_its_certificate_with_either_version_of_tls() {
         }
     }
 }
+
+#[test]
+fn object_store_is_trusted_by_its_own_certificate() {
+    let [ours, others] = [(); 2].map(|()| TestCertificates::make().expect("openssl makes them"));
+    let work = tempfile::tempdir().expect("a temporary directory");
+
+    for (trusted, is_accepted) in [(others.server(), false), (ours.server(), true), (ours.authority(), true)] {
+        let (url, headers) = start_https_server(Ipv4Addr::LOCALHOST, &ours.server(), &ours.server_key());
+        let sql = format!(
+            "SET 'restart-strategy.type' = 'none'; SET 'state.store.retry-timeout' = '1 s';
+             SET 'state.store.endpoint' = '{url}';
+             SET 'state.store.access-key' = 'env:EF_TEST_KEY'; SET 'state.store.secret-key' = 'env:EF_TEST_KEY';
+             CREATE TABLE t (n INT) WITH ('connector' = 'datagen', 'number-of-rows' = '1'); SELECT * FROM t;"
+        );
+        let run = EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "s3://bucket/state"]);
+
+        // The server is no object store, so the run fails in any case.
+        let done = run.env("SSL_CERT_FILE", &trusted).env("EF_TEST_KEY", "test-key").done();
+        let has_request = headers.lock().expect("no panic").contains("/bucket");
+        let outcome = (has_request, done.stderr.contains("invalid peer certificate"));
+        assert_eq!(outcome, (is_accepted, !is_accepted), "{}: {}", trusted.display(), done.stderr);
+    }
+}
