@@ -5,7 +5,7 @@ pub mod fuzz_api;
 pub mod local_accounts;
 pub mod marked_values;
 pub mod revocations;
-mod secured_fleet;
+pub mod secured_fleet;
 pub mod security;
 mod server;
 pub mod shared_secrets;

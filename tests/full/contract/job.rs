@@ -38,6 +38,7 @@ impl ContractJob {
         std::fs::write(self.directory.join("job.sql"), &self.sql)?;
         let run = EfctlRun::new(&self.directory, &["run", "job.sql"])
             .args(&["--state-dir", "state", "--memory", "64mb", "-p", &parallelism.to_string()])
+            .args(&["--summary-json", "summary.json"])
             .env("EDGEFLOW_SECRET_S3", ef_tests::s3::SECRET_KEY)
             .output(self.directory.join(format!("printed/{}", self.starts)), self.directory.join("log"));
         self.process = Some(run.start()?);
@@ -104,6 +105,15 @@ impl ContractJob {
         let done = self.process.take().context("the job was not started")?.wait()?;
         ensure!(done.code == Some(130), "the job did not stop cleanly: {done:?}");
         Ok(())
+    }
+
+    /// Stops the job, and returns the rows that it has counted as lost. It must have named the damage of a log.
+    pub fn stop_and_count_damage(&mut self) -> Result<u64> {
+        self.stop()?;
+        ensure!(self.read_log().contains("is damaged"), "no damage is reported\n{}", self.read_log());
+
+        let summary: Value = serde_json::from_slice(&std::fs::read(self.directory.join("summary.json"))?)?;
+        summary["lost_rows"].as_u64().context("the summary has no lost rows")
     }
 
     /// Copies these folders of the stopped job.

@@ -1,18 +1,21 @@
 //! The contract that every connector and format passes, against real servers. Each one supplies a [`Fixture`]; the clauses are
 //! the same for all. With `--nocapture`, the tests print their results as tables. `EDGEFLOW_CONTRACT=NAME` selects fixtures.
 
+mod damaged_log;
 pub mod fixtures;
 mod format_clauses;
 mod job;
 mod manual;
 mod option_tables;
+mod secret_clause;
 mod served_job;
 mod sink_clauses;
 mod source_clauses;
 
 use anyhow::Result;
-use ef_proto::connector::SinkGuarantee;
+use ef_proto::connector::{OptionSpec, SinkGuarantee};
 use ef_worker::connector::{self, TableUse};
+use secret_clause::FailingLogins;
 use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +32,10 @@ enum Clause {
     DistinctKeys,
     /// A lost row is counted and appears in `efctl why`, also after a kill, and once the job has ended.
     Loss,
+    /// A secret in a table's options is in no error, log, plan, finding or file, also when the login or the connection fails.
+    Secret,
+    /// Damage of the connector's own log costs only the damaged records, and is counted once.
+    Damage,
     /// A subtask without input holds no watermark back.
     Watermark,
     /// An unreachable or missing input is never taken as empty.
@@ -113,11 +120,30 @@ pub struct Fixture {
     exemptions: Vec<(Clause, &'static str)>,
     /// The strongest guarantee that is possible, and the reason if that is not exactly-once.
     limit: (SinkGuarantee, &'static str),
+    /// None: the connector has no secrets, or another of its fixtures has the logins.
+    logins: Option<fn() -> FailingLogins>,
+    /// The connector keeps rows in a log on its job's disk.
+    has_log: bool,
 }
 
 impl Fixture {
     fn new(name: &'static str, subject: Subject) -> Fixture {
-        Fixture { name, subject, exemptions: Vec::new(), limit: (SinkGuarantee::ExactlyOnce, "") }
+        Fixture {
+            name,
+            subject,
+            exemptions: Vec::new(),
+            limit: (SinkGuarantee::ExactlyOnce, ""),
+            logins: None,
+            has_log: false,
+        }
+    }
+
+    fn with_logins(self, create: fn() -> FailingLogins) -> Fixture {
+        Fixture { logins: Some(create), ..self }
+    }
+
+    fn with_log(self) -> Fixture {
+        Fixture { has_log: true, ..self }
     }
 
     fn limit(self, guarantee: SinkGuarantee, reason: &'static str) -> Fixture {
@@ -142,6 +168,11 @@ impl Fixture {
                 Ok(if reason.is_empty() { "ok".into() } else { format!("{}: {reason}", shown.name()) })
             }
             (Clause::Rewind, (SinkGuarantee::AtLeastOnce, reason)) => Ok(format!("n/a: {reason}")),
+            (Clause::Secret, _) => match self.logins {
+                Some(create) => secret_clause::check(&create()).map(|()| "ok".into()),
+                None => Ok("n/a: no login in this fixture".into()),
+            },
+            (Clause::Damage, _) if !self.has_log => Ok("n/a: no log in this fixture".into()),
             _ => self.subject.check(clause).map(|()| "ok".into()),
         }
     }
@@ -204,5 +235,18 @@ fn every_connector_and_format_has_a_fixture() {
     for (name, clauses) in sources.chain(sinks).chain(formats) {
         let matches = |it: &Fixture| it.name.split(',').next() == Some(name) && it.subject.list_clauses() == clauses;
         assert!(fixtures.iter().any(matches), "`{name}` has no fixture for {clauses:?}");
+    }
+}
+
+#[test]
+fn every_connector_with_a_secret_or_a_log_has_a_fixture_for_it() {
+    let fixtures = fixtures::list();
+    for info in connector::all() {
+        let own = || fixtures.iter().filter(|it| it.name.split(',').next() == Some(info.name));
+        let has_secret = info.options.iter().any(|option| option.accepts == OptionSpec::SECRET);
+        let has_log = info.options.iter().any(|option| option.name.ends_with("log.max-size"));
+
+        assert!(!has_secret || own().any(|it| it.logins.is_some()), "`{}` has no failing logins", info.name);
+        assert!(!has_log || own().any(|it| it.has_log), "the log of `{}` is not damaged", info.name);
     }
 }

@@ -1,6 +1,7 @@
 //! The clauses for sinks.
 
 use super::Clause;
+use super::damaged_log::StoredLog;
 use super::job::{ContractJob, ERROR_TABLE, check_present, check_unique, publish_file, read_objects};
 use anyhow::{Context, Result, bail, ensure};
 use ef_proto::connector::SinkGuarantee;
@@ -20,6 +21,8 @@ pub const ALL: &[Clause] = &[
     Clause::DistinctKeys,
     Clause::RefusedRow,
     Clause::Loss,
+    Clause::Secret,
+    Clause::Damage,
     Clause::Outage,
     Clause::Text,
 ];
@@ -97,6 +100,7 @@ pub fn check(clause: Clause, directory: &Path, output: &mut dyn TestOutput) -> R
         Clause::DistinctKeys => check_distinct_keys(directory, output),
         Clause::RefusedRow => check_refused_row(directory, output),
         Clause::Loss => check_loss(directory, output),
+        Clause::Damage => check_damage(directory, output),
         Clause::Outage => check_outage(directory, output),
         Clause::Text => check_text(directory, output),
         _ => bail!("not a clause for sinks"),
@@ -251,6 +255,35 @@ fn check_loss(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
         Ok(())
     })?;
     job.check_loss(Some(1))
+}
+
+/// The rows wait in the sink's log, a record each, because its server is unreachable.
+fn check_damage(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {
+    output.link().context("the fixture has no link")?.cut();
+    let mut job = create_plain_job(directory, output);
+    job.start(1)?;
+
+    let mut ends = vec![0];
+    for first in [0, 10, 20] {
+        append_rows(directory, &make_rows(first..first + 10))?;
+        let least = ends[ends.len() - 1] + 10;
+        job.await_ok(|| {
+            ensure!(StoredLog::read(directory)?.end() >= least, "the rows are not in the log");
+            Ok(())
+        })?;
+        ends.push(StoredLog::read(directory)?.end());
+    }
+    job.stop()?;
+    StoredLog::read(directory)?.damage(&(ends[1]..ends[2]));
+
+    output.link().context("the fixture has no link")?.heal();
+    job.start(1)?;
+    append_rows(directory, &make_rows(30..40))?;
+    await_rows(&mut job, output, &[make_rows(0..10), make_rows(20..40)].concat())?;
+
+    let lost = job.stop_and_count_damage()?;
+    ensure!(lost == ends[2] - ends[1], "the records {} to {} are damaged, but {lost} are counted", ends[1], ends[2]);
+    Ok(())
 }
 
 fn check_keyed(directory: &Path, output: &mut dyn TestOutput) -> Result<()> {

@@ -1,10 +1,12 @@
 //! The clauses for sources.
 
 use super::Clause;
+use super::damaged_log::StoredLog;
 use super::job::{ContractJob, ERROR_TABLE, check_present, check_unique, declare_result, format_time, read_objects};
 use anyhow::{Result, bail, ensure};
 use ef_proto::connector::SinkGuarantee;
-use ef_tests::wait;
+use ef_tests::table::objects;
+use ef_tests::wait::{self, PATIENCE};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
@@ -18,6 +20,8 @@ pub const ALL: &[Clause] = &[
     Clause::Unchanged,
     Clause::Poison,
     Clause::Loss,
+    Clause::Secret,
+    Clause::Damage,
 ];
 
 /// Bytes that no format decodes to a row with an id.
@@ -110,6 +114,7 @@ pub fn check(clause: Clause, directory: &Path, input: &mut dyn TestInput) -> Res
         Clause::Unchanged => check_unchanged(directory, input),
         Clause::Poison => check_poison(directory, input),
         Clause::Loss => check_loss(directory, input),
+        Clause::Damage => check_damage(directory, input),
         _ => bail!("not a clause for sources"),
     }
 }
@@ -287,6 +292,51 @@ fn check_loss(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
     input.append(20..30)?;
     job.await_ok(|| check_present(&read_ids(directory), 20..30))?;
     job.check_loss((!input.has_other_losses()).then_some(1))
+}
+
+/// The job takes no checkpoint, so each start reads the whole log again. Each row is awaited, and so has its own chunk.
+fn check_damage(directory: &Path, input: &mut dyn TestInput) -> Result<()> {
+    let table = declare_input(input, "", "");
+    let sql =
+        format!("SET 'execution.checkpointing.interval' = '1 h'; {table} SELECT id FROM input WHERE id IS NOT NULL;");
+    let mut job = ContractJob::new(directory, &sql);
+    let may_repeat = create_plain_job(directory, input).find_declared_guarantee()? != SinkGuarantee::ExactlyOnce
+        && !input.forbids_duplicates();
+
+    // Returns the ids that this start has printed, and the end of the log.
+    let mut deliver_row = |job: &mut ContractJob, id: i64| -> Result<(Vec<i64>, u64)> {
+        input.append(id..id + 1)?;
+        let mut ids = Vec::new();
+        wait::until(PATIENCE, || {
+            let rows = objects(job.process().printed().rsplit_once('\n').unwrap_or_default().0);
+            ids = rows.iter().filter_map(|row| row["id"].as_i64()).collect();
+            ids.contains(&id) || job.process().ended()
+        });
+        ensure!(ids.contains(&id), "row {id} does not follow {ids:?}\n{}", job.read_log());
+        Ok((ids, StoredLog::read(directory)?.end()))
+    };
+
+    job.start(1)?;
+    let damaged = deliver_row(&mut job, 0)?.1..deliver_row(&mut job, 1)?.1;
+    deliver_row(&mut job, 2)?;
+    job.kill();
+    StoredLog::read(directory)?.damage(&damaged);
+
+    for (id, expected) in [(3, vec![0, 2, 3]), (4, vec![0, 2, 3, 4])] {
+        job.start(1)?;
+        let (mut ids, _) = deliver_row(&mut job, id)?;
+        // A sender may repeat the row that a kill has left unacknowledged.
+        if may_repeat {
+            ids.dedup();
+        }
+        ensure!(ids == expected, "the intact rows are {expected:?}, but these have arrived: {ids:?}");
+    }
+
+    let lost = job.stop_and_count_damage()?;
+    let records = damaged.end - damaged.start;
+    let is_counted = if input.has_other_losses() { lost >= records } else { lost == records };
+    ensure!(is_counted, "{records} records are damaged, but {lost} are counted");
+    Ok(())
 }
 
 /// Compares a disturbed run of a generator with an undisturbed run of one subtask.

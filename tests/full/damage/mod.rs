@@ -51,7 +51,7 @@ fn create_random() -> SmallRng {
 }
 
 /// The files below a directory that have any bytes, sorted.
-fn list_files(directory: &Path) -> Vec<PathBuf> {
+pub fn list_files(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory).expect("it exists") {
         let path = entry.expect("it is readable").path();
@@ -65,7 +65,7 @@ fn list_files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn has_extension(path: &Path, extension: &str) -> bool {
+pub fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|found| found == extension)
 }
 
