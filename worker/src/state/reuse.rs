@@ -69,7 +69,7 @@ pub(super) fn check_replacement(damaged: &StateFile, replacement: &StateFile, da
     Err(add_way_back(Error::corrupt(format!("{damage}, and so is the worker's copy of it"))))
 }
 
-/// Tells the user how a job with a damaged checkpoint can run again.
+/// Adds to an error how a job with a damaged checkpoint can run again.
 pub(super) fn add_way_back(error: Error) -> Error {
     error.with_message(format!(
         "{error}. Copy the file from a backup, or start the job with --from-savepoint from a savepoint or an older \

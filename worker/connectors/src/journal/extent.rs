@@ -1,4 +1,4 @@
-//! The file `extent` says which records a log has promised to keep. With it, a truncated or missing log file is known to
+//! The file `extent` lists which records a log has promised to keep. With it, a truncated or missing log file is known to
 //! be damage, and not an unfinished write. It also has the log's id, in case the files' headers are damaged.
 //!
 //! It is overwritten after each sync of the log, but not synced itself. After a power loss its end may therefore be
