@@ -7,6 +7,7 @@
 
 #[cfg(feature = "full")]
 pub mod account;
+#[cfg(feature = "full")]
 pub mod checker;
 pub mod chromium;
 #[cfg(feature = "full")]
