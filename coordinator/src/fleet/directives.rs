@@ -87,6 +87,7 @@ mod tests {
             upgrade: "u".into(),
             admitted,
             releases: vec![Release { sha256: "9f".into(), ..Release::default() }],
+            ..Default::default()
         };
         let sources = DirectiveSources { own, from_parent };
         let directives = sources.for_site("a");

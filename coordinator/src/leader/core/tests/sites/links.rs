@@ -134,6 +134,34 @@ fn offline_site_can_be_deleted_and_reconnects_as_new() {
 }
 
 #[test]
+fn site_may_send_the_rest_of_its_rows_after_a_new_token_has_changed_its_labels() {
+    let (cluster, _gateway, id) = divided();
+    let mut meta = cluster.core.meta().clone();
+    let selector = SiteSelector::parse("plant=a").expect("a selector");
+    let job = meta.jobs.values_mut().next().expect("it runs");
+    job.part.as_mut().expect("it is divided").places =
+        vec![PlacementConstraint { tier: Some(Tier::Gateway), selector }];
+    let split = job.part.clone().expect("it is divided");
+
+    let with_label = |plant: &str, is_fixed: bool| {
+        let mut record = meta.sites["plant-a"].clone();
+        record.labels.insert("plant".into(), plant.into());
+        record.fixed_labels.extend(record.labels.clone().into_iter().filter(|_| is_fixed));
+        record
+    };
+    let stream = format!("{id}/00ab");
+    assert!(split.admits_sender("plant-a", &with_label("b", false), &stream), "it could claim the label anyway");
+
+    let mut moved = with_label("b", true);
+    assert!(!split.admits_sender("plant-a", &moved, &stream));
+    assert!(meta.list_former_jobs("plant-a", &with_label("c", true), &moved).is_empty());
+
+    moved.former_jobs = meta.list_former_jobs("plant-a", &with_label("a", true), &moved);
+    assert!(split.admits_sender("plant-a", &moved, &stream));
+    assert_eq!(meta.list_former_jobs("plant-a", &moved, &moved), moved.former_jobs, "a restart keeps them");
+}
+
+#[test]
 fn site_that_moves_to_another_table_is_left_out_of_the_first_and_awaited_by_the_second() {
     let (mut cluster, _gateway, id) = divided();
     ScriptedSite::new("plant-b", "gateway", 1, 0).dial(&mut cluster).expect("welcome");
