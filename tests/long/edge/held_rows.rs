@@ -62,10 +62,15 @@ fn copy_disk(gateway: &mut ServeProcess, from: &str, to: &str) {
     gateway.restart();
 }
 
-/// Lets the rows 1 to 20 arrive at `parent`, and restores the gateway to before row 11.
-fn restore_after_twenty_rows(gateway: &mut ServeProcess, parent: &ServeProcess) {
+/// Submits the join with its results in `tier`, and writes the rows 1 to 10. Returns the job's id.
+fn submit_join(cloud: &ServeProcess, gateway: &ServeProcess, tier: &str) -> String {
     write_file(gateway, "pumps", 1, "1\n");
     write_lines(gateway, 1..=10);
+    cloud.ctl.submit("pumps", &join_sql(tier), &[])
+}
+
+/// Lets the rows 1 to 20 arrive at `parent`, and restores the gateway to before row 11.
+fn restore_after_twenty_rows(gateway: &mut ServeProcess, parent: &ServeProcess) {
     await_numbers(parent, "history", 10);
     await_numbers(gateway, "alarms", 10);
     copy_disk(gateway, "", "image-");
@@ -78,7 +83,7 @@ fn restore_after_twenty_rows(gateway: &mut ServeProcess, parent: &ServeProcess) 
 #[test]
 fn results_of_a_join_are_held_across_kills_and_dropping_covers_only_the_listed_ones() {
     let mut station = PumpStation::start();
-    let job = station.submit(&join_sql("cloud"));
+    let job = submit_join(&station.cloud, &station.gateway, "cloud");
     restore_after_twenty_rows(&mut station.gateway, &station.cloud);
     let words = "may have arrived before it was restored; up to 10 wait on its disk";
     let code = await_held_rows(&station.cloud, words);
@@ -118,7 +123,7 @@ fn rows_that_a_region_holds_are_decided_from_the_cloud() {
     let north = cloud.child(&work.path().join("north"), "regional", "north");
     let mut gateway = north.child(&work.path().join("g"), "gateway", "north/g");
     await_site(&cloud, "north/g", "its link", |site| site["state"] == "CONNECTED");
-    cloud.ctl.submit("pumps", &join_sql("regional"), &[]);
+    submit_join(&cloud, &gateway, "regional");
 
     restore_after_twenty_rows(&mut gateway, &north);
     let code = await_held_rows(&cloud, "up to 10 are held");

@@ -17,7 +17,8 @@ fn two_sites(at: &Rendezvous, root: &Path) -> (BridgeSink, BridgeSink, Above) {
 #[test]
 fn site_offline_for_too_long_stops_holding_back_event_time() {
     let (at, root) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
-    let (a, mut b, mut above) = two_sites(&at, root.path());
+    let (mut a, mut b, mut above) = two_sites(&at, root.path());
+    let state_of_a = complete(&mut a, 2);
     drop(a);
     b.on_watermark(300);
     write(&mut b, 2, 1..2);
@@ -43,8 +44,8 @@ fn site_offline_for_too_long_stops_holding_back_event_time() {
     let position = above.checkpoint();
     drop(above);
     // Site `a` reconnects, with a backlog of rows from two checkpoints.
-    let mut a = of_site("a", &schema(), &at, &root.path().join("a"), None).expect("it resumes");
-    for (epoch, watermark) in [(2, 200), (3, 250)] {
+    let mut a = of_site("a", &schema(), &at, &root.path().join("a"), Some((2, &state_of_a))).expect("it resumes");
+    for (epoch, watermark) in [(3, 200), (4, 250)] {
         a.on_watermark(watermark);
         write(&mut a, epoch, watermark..watermark + 1);
     }

@@ -88,7 +88,18 @@ fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
         std::fs::remove_dir_all(&disk).expect("it was there");
         copy(&image, &disk);
         let mut sink = below(&at, &disk, Some((1, &blob))).expect("it goes on");
-        write(&mut sink, 2, from..from + 3);
+        let state = write(&mut sink, 2, from..from + 3);
+
+        // These rows have neither a time nor offsets, so only the user can know that they are new.
+        above.read(|above| !above.source.list_warnings().is_empty()).expect("they are held");
+        assert!(!above.rows.contains(&from));
+        let remedy = above.source.list_warnings().remove(0).remedy;
+        let code = remedy.split_once("--count-held ").and_then(|(_, rest)| rest.split_once('`')).expect("a code").0;
+        at.bridges.set_held_rows_choices(&[format!("count:{code}")]);
+
+        // A restarted sink connects at once.
+        drop(sink);
+        let mut sink = below(&at, &disk, Some((2, &state))).expect("it resumes");
         above.read(|above| above.rows.last() == Some(&(from + 2))).expect("new rows under known numbers come, too");
         acknowledged(&mut above, &mut sink);
     }
