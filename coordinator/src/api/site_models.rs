@@ -110,6 +110,7 @@ impl SiteModels for SiteModelsService {
     }
 
     async fn fetch(&self, request: Request<PullRequest>) -> Result<Response<FileParts>, Status> {
+        let models = present(&self.models)?;
         let handle = guard::by(&self.handle, request.extensions());
         let request = request.into_inner();
         if let Some(site) = find_certified_site(handle.caller())
@@ -118,7 +119,7 @@ impl SiteModels for SiteModelsService {
             let message = format!("no job of site `{site}` uses this model file at present");
             return Err(Error::new(ErrorCode::Denied, message).into());
         }
-        stream_file(present(&self.models)?, request).await
+        stream_file(models, request).await
     }
 }
 
