@@ -258,6 +258,11 @@ impl BridgeSource {
         }
     }
 
+    /// A site that connects under a deleted name counts as new, so none of its rows are repeats.
+    fn forget_deleted_sites(&mut self, hub: &ReceiverHub) {
+        self.evidence.retain(|site, _| !hub.is_site_deleted(site));
+    }
+
     fn encode_position(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
         let mut times: BTreeMap<String, SiteTimeSnapshot> =
             self.site_watermarks.snapshot_sites().map(|(site, time)| (site.clone(), time)).collect();
@@ -437,6 +442,9 @@ impl Source for BridgeSource {
 
         // The task must learn of new partitions and watermarks before it gets further rows.
         if let Some(event) = self.site_watermarks.next_event() {
+            if matches!(event, PollResult::Closed(_)) {
+                self.forget_deleted_sites(&hub);
+            }
             return Ok(event);
         }
 
@@ -479,8 +487,7 @@ impl Source for BridgeSource {
         let mut hub = lock(&hub);
         self.register_new_sites(&hub.receiver);
 
-        // A site that connects under a deleted name counts as new, so none of its rows are repeats.
-        self.evidence.retain(|site, _| !hub.is_site_deleted(site));
+        self.forget_deleted_sites(&hub);
         let position = self.encode_position(&hub.receiver)?;
         hub.step(Event::Snapshot(epoch));
         Ok(position)
