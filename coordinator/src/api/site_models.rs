@@ -202,7 +202,7 @@ impl ModelSession {
     }
 }
 
-/// Keeps what a report says about the site's own models and descendants. The rest could stop the rollouts of others.
+/// Keeps a report's entries on the site's own models and descendants. The rest could stop the rollouts of others.
 fn restrict_report(report: &ModelReport, site: &str, grants: &SiteGrants) -> ModelReport {
     let mut report = ModelReport { site: site.into(), ..report.clone() };
     report.references.retain(|reference| grants.references.contains(reference));
