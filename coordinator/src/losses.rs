@@ -219,7 +219,7 @@ fn rewound(
     // Only a `bridge` table that the user has declared has an address.
     let is_declared = matches!(kind, OperatorKind::Source(source)
         if matches!(&source.connector, SourceConnector::Bridge(bridge) if !bridge.listen.is_empty()));
-    let outcome = "Recognised repeats are dropped, and rows that cannot be told from repeats are held for your choice";
+    let outcome = "Recognised repeats are dropped, and rows that may be either new or repeats are held for your choice";
     let repeats = match arrived_ms {
         _ if is_declared => "Rows that come again count twice".into(),
         Some(ms) => format!("Its event time had passed {}. {outcome}", format_timestamp(ms)),

@@ -42,7 +42,7 @@ pub struct SiteEvidence {
 /// The latest restore of a site from which rows had arrived.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct SiteRestore {
-    /// Tells it from other restores, so that no choice applies to two.
+    /// Distinguishes it from other restores, so that no choice applies to two.
     id: u64,
     /// The times of the earlier rows were recorded.
     has_times: bool,

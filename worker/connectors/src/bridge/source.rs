@@ -4,7 +4,7 @@
 //!
 //! A cursor is the read position in a site's log. The sites' gRPC calls queue chunks of rows in the hub, from which
 //! `poll` takes one at a time. A site that is restored from an old disk rewrites its log and sends some rows again,
-//! which are dropped here. Rows that cannot be told from those are held at the site.
+//! which are dropped here. Rows that may be either new or repeats are held at the site.
 
 use super::bridges::SourceRegistration;
 use super::held_rows::{HeldRows, derive_hold_id, find_choice};
