@@ -140,7 +140,7 @@ async fn tokens_are_created_listed_and_revoked() {
     assert_eq!(ran.done(), "ef1.-.t1.SECRET\n");
     let person = ["token", "create", "--role", "operator", "--name", "ada", "--jobs", "a/*", "--jobs", "b"];
     let ran = efctl(&fake, &person).await;
-    assert_has(&ran.err, &["any number of times;", "efctl login https://HOST:PORT"]);
+    assert_has(&ran.err, &["any number of times;", "efctl login http://127.0.0.1:"]);
     ran.done();
     efctl(&fake, &["token", "create", "--role", "viewer", "--expires", "30d", "--uses", "2"]).await.done();
     efctl(&fake, &["token", "create", "--role", "admin", "--dry-run"]).await.done();
