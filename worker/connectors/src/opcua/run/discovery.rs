@@ -66,7 +66,14 @@ async fn list_endpoints(
     for (url, security) in attempts {
         let is_secure = security.is_some();
         let started = Instant::now();
-        match request_endpoints(connect_socket(&options.address).await?, url, security).await {
+        let socket = match connect_socket(&options.address).await {
+            Ok(socket) => socket,
+            Err(error) if errors.is_empty() => return Err(error),
+            // The server's earlier response is more likely the cause.
+            Err(_) => break,
+        };
+
+        match request_endpoints(socket, url, security).await {
             Ok(endpoints) if !endpoints.is_empty() => return Ok(endpoints),
             Ok(_) => errors.push((is_secure, connection_error("the server lists no endpoint"))),
             // The link is dead, and each further attempt would wait as long.
