@@ -50,9 +50,9 @@ export async function login(stage: Stage): Promise<void> {
   // The revoked token does not come back in place of the one that is remembered.
   await page.getByLabel("Stay logged in").check();
   await logIn(operator);
-  await stage.sees("bert · operator");
+  await page.getByText("bert · operator").waitFor();
   await page.reload();
-  await stage.sees("bert · operator");
+  await page.getByText("bert · operator").waitFor();
 
   await page.getByRole("button", { name: "Log out" }).click();
   for (const tab of [page, other]) await tab.getByRole("heading", { name: "Log in" }).waitFor();
@@ -62,6 +62,6 @@ export async function login(stage: Stage): Promise<void> {
   // A link logs in, and its token leaves the address bar.
   const linked = stage.watch(await stage.context.newPage());
   await linked.goto(`${stage.given.url}#token=${operator}`);
-  await stage.sees("bert · operator", linked);
+  await linked.getByText("bert · operator").waitFor();
   assert.equal(linked.url(), `${stage.given.url}#/`);
 }
