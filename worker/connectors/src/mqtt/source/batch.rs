@@ -51,7 +51,7 @@ impl MqttSourceReader {
 
                 let number = slot.next;
                 let emit = slot.next >= slot.emit_from;
-                if let (IngestRecordKind::Gap(gap), true) = (record.kind, emit) {
+                if emit && let IngestRecordKind::Gap(gap) = record.kind {
                     slot.count_gap(1);
                     slot.broker_gap = Some((gap, record.received_ms));
                 } else if record.kind == IngestRecordKind::Message && !slot.is_for_other_job(&record) {
@@ -142,7 +142,9 @@ impl MqttSourceReader {
         let slot = &mut self.slots[at];
         let mut kept = Vec::with_capacity(rows.len());
 
-        if let (DedupKeySource::Column(column), Some(dedup)) = (&self.key, &mut slot.dedup) {
+        if let DedupKeySource::Column(column) = &self.key
+            && let Some(dedup) = &mut slot.dedup
+        {
             let column = batch.column(*column);
             for (row, (number, received_ms)) in rows.iter().enumerate() {
                 let emit = *number >= slot.emit_from;
