@@ -1,7 +1,7 @@
 //! EdgeFlow's client library. It can run, watch and summarize a SQL job in this process (feature `embedded`), call a
 //! cluster ([`remote`]), store logins ([`contexts`]), format cluster resources ([`show`]), and start a small local
 //! cluster ([`local_cluster`]). `program` implements standalone binaries, and `service` a long-running process with a
-//! data directory. [`types`] has the types of other crates that these modules take and return.
+//! data directory.
 
 pub mod cli;
 pub mod contexts;
@@ -19,7 +19,6 @@ pub mod service;
 pub mod show;
 pub mod summary;
 pub mod terminal;
-pub mod types;
 
 #[cfg(feature = "runtime")]
 pub use ef_worker::resources;

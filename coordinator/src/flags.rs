@@ -126,7 +126,3 @@ pub fn state_place(given: &Path) -> Result<String, Error> {
     let path = std::fs::canonicalize(given).map_err(failed)?;
     path.into_os_string().into_string().map_err(|path| Error::invalid(format!("{} is not UTF-8", path.display())))
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `LabelFlags`")]
-pub type Labels = LabelFlags;

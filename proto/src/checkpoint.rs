@@ -6,7 +6,6 @@
 use crate::error::Error;
 use crate::ids::{Epoch, Incarnation, JobId, OperatorId};
 use crate::model::ModelAssignment;
-use crate::plan::{Plan, StateInheritance};
 use crate::wire::generated::checkpoint as wire;
 use crate::wire::{MessageFraming, WireError};
 use serde::{Deserialize, Serialize};
@@ -162,22 +161,6 @@ impl Manifest {
         let mut seen = std::collections::HashSet::new();
         files.retain(|file| seen.insert(&file.path));
         files.into_iter()
-    }
-
-    /// Reassigns the state written by an older revision of the job's SQL to the operators of `plan` that inherit it.
-    /// Returns the mappings that were applied.
-    #[deprecated(note = "use `state_transfer::plan_state_transfer`")]
-    pub fn inherit(&mut self, plan: &Plan) -> Vec<StateInheritance> {
-        let mut heirs = Vec::new();
-        for heir in &plan.heirs {
-            if self.operators.iter().all(|operator| operator.id != heir.new)
-                && let Some(operator) = self.operators.iter_mut().find(|operator| operator.id == heir.old)
-            {
-                operator.id = heir.new;
-                heirs.push(heir.clone());
-            }
-        }
-        heirs
     }
 
     /// Encodes the manifest in its stored format.

@@ -252,7 +252,3 @@ pub enum OnError {
     /// table. A row that is not a valid record, or has an unreadable NOT NULL field, is skipped and counted.
     Null,
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `DeferredOptions`")]
-pub type Given = DeferredOptions;

@@ -223,10 +223,6 @@ impl From<BTreeMap<String, u64>> for CounterValues {
     }
 }
 
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `CounterValues`")]
-pub type Counts = CounterValues;
-
 #[cfg(test)]
 mod tests {
     use super::*;

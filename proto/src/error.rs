@@ -164,7 +164,3 @@ pub fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     }
     text
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `ErrorCode`")]
-pub type Code = ErrorCode;

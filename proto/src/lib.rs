@@ -32,10 +32,3 @@ pub mod state_transfer;
 pub mod status;
 pub mod wire;
 pub mod zone;
-
-/// The released name of [`placement`], which applications reach through `ef_client`.
-#[deprecated(note = "renamed to `placement`")]
-pub mod place {
-    // A type alias would lack the constructor of the tuple struct.
-    pub use crate::placement::{SiteSelector as Selector, *};
-}

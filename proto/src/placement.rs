@@ -229,10 +229,6 @@ pub fn fits(pattern: &str, text: &str) -> bool {
     text.ends_with(last)
 }
 
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `PlacementConstraint`")]
-pub type Constraint = PlacementConstraint;
-
 #[cfg(test)]
 mod tests {
     use super::*;

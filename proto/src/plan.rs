@@ -390,19 +390,3 @@ pub fn error_schema() -> Schema {
         Field::new("error", DataType::String, false),
     ])
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `ModelSpec`")]
-pub type Model = ModelSpec;
-#[deprecated(note = "renamed to `PlanOperator`")]
-pub type Operator = PlanOperator;
-#[deprecated(note = "renamed to `PlanEdge`")]
-pub type Edge = PlanEdge;
-#[deprecated(note = "renamed to `StateInheritance`")]
-pub type Heir = StateInheritance;
-#[deprecated(note = "renamed to `EdgeOutput`")]
-pub type Output = EdgeOutput;
-#[deprecated(note = "renamed to `ExchangeStrategy`")]
-pub type Exchange = ExchangeStrategy;
-#[deprecated(note = "renamed to `AggregateCall`")]
-pub type Aggregate = AggregateCall;

@@ -408,7 +408,3 @@ impl fmt::Display for DataType {
         }
     }
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `TimestampUnit`")]
-pub type Unit = TimestampUnit;

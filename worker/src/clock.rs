@@ -88,7 +88,3 @@ fn read_uptime_ms() -> i64 {
     };
     std::time::Duration::new(time.tv_sec as u64, time.tv_nsec as u32).as_millis() as i64
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `ForwardOnlyClock`")]
-pub type Clock = ForwardOnlyClock;

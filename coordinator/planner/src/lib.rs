@@ -58,13 +58,5 @@ pub use text::vars::{VariableUse, find_variable_uses, substitute_variables};
 /// The planner's version. Different versions may distribute the same job's operators among tiers differently.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `PlannedJob`")]
-pub type Planned = PlannedJob;
-#[deprecated(note = "renamed to `PlannedBridges`")]
-pub type Bridges = PlannedBridges;
-#[deprecated(note = "renamed to `StateMeanings`")]
-pub type Meanings = StateMeanings;
-
 #[cfg(test)]
 mod tests;

@@ -42,9 +42,3 @@ pub mod texts {
 pub mod site_checks {
     pub use super::background::{check_no_new_required_column, list_losses_at_site, list_stream_losses};
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `LeaderHandle`")]
-pub type Handle = LeaderHandle;
-#[deprecated(note = "renamed to `LeaderConfig`")]
-pub type Config = LeaderConfig;

@@ -15,7 +15,6 @@ pub mod hex;
 mod job;
 mod losses;
 mod ownership;
-mod released_names;
 mod saved_state;
 mod scoring;
 mod sites;

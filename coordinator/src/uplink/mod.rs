@@ -19,7 +19,3 @@ pub use embedded_job::DeviceEmbeddedJob;
 pub use parent::{ParentFlags, UplinkConfig};
 pub use planner::planner;
 pub use relay::{BridgeRelay, ParentConnection};
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `UplinkConfig`")]
-pub type Parent = UplinkConfig;

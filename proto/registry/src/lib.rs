@@ -25,7 +25,3 @@ pub const PART_BYTES: usize = 256 << 10;
 
 /// A result whose error is EdgeFlow's common error type, which has a code and a message for users.
 type Result<T> = std::result::Result<T, ef_proto::error::Error>;
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `ModelRegistry`")]
-pub type Registry = ModelRegistry;

@@ -56,9 +56,3 @@ pub const ROOT_KEY: &str = "ef-root";
 pub const COORDINATORS_KEY: &str = "ef-coordinators";
 
 pub use token::{AccessToken, Fingerprint, TokenSecret, fingerprint, fingerprint_of};
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `AccessToken`")]
-pub type Token = AccessToken;
-#[deprecated(note = "renamed to `TokenSecret`")]
-pub type Secret = TokenSecret;

@@ -170,7 +170,3 @@ impl MemberHandle {
         self.signs.send_if_modified(change);
     }
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `RenewalClocks`")]
-pub type Clocks = RenewalClocks;

@@ -121,7 +121,3 @@ static CONNECTORS: &[Option<&dyn Connector>] = &[
 const fn list_if(can_open: bool, connector: &'static dyn Connector) -> Option<&'static dyn Connector> {
     if CLUSTER || can_open { Some(connector) } else { None }
 }
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `BridgeRegistry`")]
-pub type Bridges = BridgeRegistry;

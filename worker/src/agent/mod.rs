@@ -37,11 +37,3 @@ pub use start::{ResolvedWorkerSetup, WorkerStartFlags};
 
 /// Takes the place of the operator in a failure for which no operator is to blame.
 const NO_OPERATOR: ef_proto::ids::OperatorId = ef_proto::ids::OperatorId(0);
-
-// Released names that applications reach through `ef_client`.
-#[deprecated(note = "renamed to `CoordinatorEndpoint`")]
-pub type Coordinator = CoordinatorEndpoint;
-#[deprecated(note = "renamed to `InProcessSession`")]
-pub type Connection = InProcessSession;
-#[deprecated(note = "renamed to `LogBufferLayer`")]
-pub type Logs = LogBufferLayer;
