@@ -143,7 +143,7 @@ fn worker_takes_rows_only_from_its_own_account() {
     let address = &worker.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"))["data"];
 
     let other = OtherAccount::create();
-    for method in ["edgeflow.exchange.v1.Exchange/Channel", "edgeflow.bridge.v1.Bridge/Link"] {
+    for method in ["edgeflow.exchange.v1.Exchange/Channels", "edgeflow.bridge.v1.Bridge/Link"] {
         let is_denied = |host| is_grpc_call_denied(host, &format!("http://{address}/{method}"), "te: trailers");
         assert_eq!([&other.host, &TestHost::loopback()].map(is_denied), [true, false], "{method}");
     }

@@ -1,37 +1,14 @@
 //! The sending side of a channel to another worker: runs it on its deployment's shared gRPC call, and reports how it
-//! ends. A worker of an earlier release gets one call for each channel instead.
+//! ends.
 
 use super::outlet::RemoteSendQueue;
 use super::peers::{LazyCall, WorkerConnection};
 use super::service::TASK_LEFT;
 use super::shared_call::SharedCall;
-use crate::config::CHANNEL_CREDIT_BYTES;
 use crate::error::{Error, ErrorCode, ErrorKind, causes};
-use ef_proto::wire::generated::exchange::exchange_client::ExchangeClient;
-use ef_proto::wire::generated::exchange::frame::Body;
-use ef_proto::wire::generated::exchange::{Frame, Open};
-use std::pin::Pin;
+use ef_proto::wire::generated::exchange::Open;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio_stream::Stream;
 use tonic::Status;
-
-/// The gRPC request stream of one channel to another worker: an `Open` frame, then the sending task's frames.
-struct OutgoingFrames {
-    open: Option<Open>,
-    outlet: Arc<RemoteSendQueue>,
-}
-
-impl Stream for OutgoingFrames {
-    type Item = Frame;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
-        if let Some(open) = self.open.take() {
-            return Poll::Ready(Some(Frame { body: Some(Body::Open(open)), settled: false }));
-        }
-        self.outlet.poll_frame(context)
-    }
-}
 
 /// Runs one channel to another worker until both sides are done with it. `what` names the channel in error messages.
 pub(super) async fn run_channel(
@@ -52,9 +29,6 @@ pub(super) async fn run_channel(
     let ended = match connection {
         Ok(connection) => match call.get_or_init(|| SharedCall::open(connection.clone())).await {
             Ok(call) => call.run_channel(&outlet, open).await.map_err(ChannelCallError::Refused),
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                run_separate_call(&outlet, connection, open).await
-            }
             Err(status) => Err(ChannelCallError::Refused(status.clone())),
         },
         Err(error) => Err(ChannelCallError::Unconnected(error)),
@@ -79,22 +53,6 @@ pub(super) async fn run_channel(
 enum ChannelCallError {
     Unconnected(Error),
     Refused(Status),
-}
-
-async fn run_separate_call(
-    outlet: &Arc<RemoteSendQueue>,
-    connection: tonic::transport::Channel,
-    open: Open,
-) -> Result<(), ChannelCallError> {
-    let frames = OutgoingFrames { open: Some(open), outlet: outlet.clone() };
-    let answer = ExchangeClient::new(connection).channel(frames).await.map_err(ChannelCallError::Refused)?;
-    outlet.set_credit(CHANNEL_CREDIT_BYTES as u64);
-    outlet.mark_accepted();
-    let mut credits = answer.into_inner();
-    while let Some(credit) = credits.message().await.map_err(ChannelCallError::Refused)? {
-        outlet.record_consumed_bytes(credit.taken_bytes);
-    }
-    Ok(())
 }
 
 /// A guard that fails a channel to another worker if the future that sends its frames is dropped or panics. Otherwise

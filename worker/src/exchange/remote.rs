@@ -37,7 +37,7 @@ const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 /// The credit of a channel until its receiver has granted one.
 const INITIAL_CREDIT_BYTES: usize = 4 << 10;
 
-/// Largest number of concurrent calls from one worker: one per deployment, or from an older worker one per channel.
+/// Largest number of concurrent calls from one worker: one per deployment.
 const STREAMS_MAX: u32 = 4096;
 
 /// A worker's endpoint for rows: accepts channels from other workers and opens channels to them.

@@ -1,10 +1,10 @@
 //! The server side of the exchange: queues the frames of each channel in a task's input gate as they arrive. A gRPC call
-//! carries all channels of a deployment or, from a worker of an earlier release, one channel.
+//! carries all channels of a deployment.
 //!
 //! Reading never waits for a task, so HTTP/2 flow control never lets one channel block another on the same connection.
 //! Only credit bounds the queues; a sender that exceeds it ends its channel and fails the task.
 
-use super::inlet::{CreditFeedback, GateInlet, GatePushError};
+use super::inlet::{CreditFeedback, GatePushError};
 use super::registry::{ClaimedChannel, GateRegistry};
 use crate::codec::{EncodedBatch, decode};
 use crate::error::{Error, ErrorCode, ErrorKind};
@@ -15,13 +15,12 @@ use ef_proto::wire::generated::exchange::channel_feedback::Body as Feedback;
 use ef_proto::wire::generated::exchange::exchange_server;
 use ef_proto::wire::generated::exchange::frame::Body;
 use ef_tls::{MemberIdentity, MemberRole, PeerInfo, PeerTransport, ReloadableCredentials};
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 /// The gRPC status code that reports a cancelled receiving task to its sender. No HTTP/2 library uses this code for a
@@ -104,7 +103,6 @@ pub(super) fn check_local_caller(peer: Option<&PeerInfo>, is_insecure: bool) -> 
 
 #[tonic::async_trait]
 impl exchange_server::Exchange for ExchangeService {
-    type ChannelStream = CreditStream;
     type ChannelsStream = ReceiverStream<Result<wire::ChannelFeedback, Status>>;
 
     async fn channels(
@@ -119,36 +117,9 @@ impl exchange_server::Exchange for ExchangeService {
         tokio::spawn(Arc::new(call).route_frames(request.into_inner()));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
-
-    async fn channel(&self, request: Request<Streaming<wire::Frame>>) -> Result<Response<CreditStream>, Status> {
-        let caller =
-            authenticate_caller(self.own.as_ref(), MemberRole::Worker, request.extensions().get())?.map(WorkerId);
-        let mut frames = request.into_inner();
-        let first = tokio::time::timeout(self.timing.deploy, frames.message());
-        let first = first.await.map_err(|_| {
-            Status::deadline_exceeded("the sending worker's gRPC call did not send its Open frame in time")
-        })??;
-        let Some(wire::Frame { body: Some(Body::Open(open)), .. }) = first else {
-            return Err(Status::invalid_argument(
-                "the first frame of a call from another worker must be an Open frame",
-            ));
-        };
-
-        let claimed = self.registry.claim_channel(&open, caller.as_ref(), self.timing.deploy).await?;
-        Ok(Response::new(start_receiving(claimed, frames)))
-    }
 }
 
 type FrameResult = Result<wire::Frame, Status>;
-
-fn start_receiving(
-    claimed: ClaimedChannel,
-    frames: impl Stream<Item = FrameResult> + Send + Unpin + 'static,
-) -> CreditStream {
-    let credits = CreditStream { inlet: claimed.inlet.clone(), channel: claimed.channel, over: false };
-    tokio::spawn(receive_frames(frames, RemoteChannelReader { claimed, over: false }));
-    credits
-}
 
 /// A call with many channels. Each is authorized, decoded and ended on its own.
 struct IncomingCall {
@@ -209,44 +180,27 @@ impl IncomingCall {
             claimed = self.registry.claim_channel(open, self.caller.as_ref(), self.deploy_timeout) => claimed?,
             () = self.feedback.closed() => return Err(Status::cancelled("the call has ended")),
         };
-        let credit_bytes = claimed.inlet.channel_credit_bytes() as u64;
-        let mut credits = start_receiving(claimed, ReceiverStream::new(frames));
+        let inlet = claimed.inlet.clone();
+        let channel = claimed.channel;
+        let credit_bytes = inlet.channel_credit_bytes() as u64;
+        tokio::spawn(receive_frames(ReceiverStream::new(frames), RemoteChannelReader { claimed, over: false }));
 
         self.send_feedback(number, Feedback::GrantedBytes(credit_bytes)).await;
-        while let Some(credit) = credits.next().await {
-            self.send_feedback(number, Feedback::Credit(credit?)).await;
+        loop {
+            match poll_fn(|context| inlet.poll_feedback(channel, context)).await {
+                CreditFeedback::Taken(taken_bytes) => {
+                    self.send_feedback(number, Feedback::Credit(wire::Credit { taken_bytes })).await
+                }
+                CreditFeedback::Done => return Ok(()),
+                CreditFeedback::Closed => return Err(Status::new(TASK_LEFT, "the receiving task has ended")),
+                CreditFeedback::Broken(why) => return Err(Status::internal(why)),
+            }
         }
-        Ok(())
     }
 
     /// An error is ignored: it means that the call has broken, which `route_frames` reports.
     async fn send_feedback(&self, channel: u32, feedback: Feedback) {
         let _ = self.feedback.send(Ok(wire::ChannelFeedback { channel, body: Some(feedback) })).await;
-    }
-}
-
-/// The gRPC response stream to a sender on another worker, which grants flow-control credit and reports how the channel ended.
-pub(super) struct CreditStream {
-    inlet: Arc<dyn GateInlet>,
-    channel: usize,
-    over: bool,
-}
-
-impl Stream for CreditStream {
-    type Item = Result<wire::Credit, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.over {
-            return Poll::Ready(None);
-        }
-        let word = ready!(self.inlet.poll_feedback(self.channel, context));
-        self.over = !matches!(word, CreditFeedback::Taken(_));
-        Poll::Ready(match word {
-            CreditFeedback::Taken(taken_bytes) => Some(Ok(wire::Credit { taken_bytes })),
-            CreditFeedback::Done => None,
-            CreditFeedback::Closed => Some(Err(Status::new(TASK_LEFT, "the receiving task has ended"))),
-            CreditFeedback::Broken(why) => Some(Err(Status::internal(why))),
-        })
     }
 }
 
@@ -264,7 +218,7 @@ enum FrameOutcome {
     Closed,
 }
 
-async fn receive_frames(mut frames: impl Stream<Item = FrameResult> + Unpin, mut channel: RemoteChannelReader) {
+async fn receive_frames(mut frames: ReceiverStream<FrameResult>, mut channel: RemoteChannelReader) {
     loop {
         let next = match frames.try_next().await {
             Ok(Some(frame)) => channel.handle_frame(frame),

@@ -32,7 +32,6 @@ pub(super) struct SharedCall {
 }
 
 impl SharedCall {
-    /// Fails with [`Code::Unimplemented`] if the other worker needs a call for each channel.
     pub async fn open(connection: tonic::transport::Channel) -> Result<SharedCall, Status> {
         let (frames, queued_frames) = mpsc::channel(QUEUED_FRAMES_MAX);
         let response = ExchangeClient::new(connection).channels(ReceiverStream::new(queued_frames)).await?;

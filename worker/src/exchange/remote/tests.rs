@@ -466,28 +466,24 @@ fn ended_deployment_closes_its_calls_and_unregisters_its_gates() {
     assert!(reason(send_on(&two.remote())).contains("has not started"));
 }
 
-/// Calls the receiving worker directly over gRPC, sending an `Open` frame and then these frames. Returns the call's status.
+/// Calls the receiving worker directly over gRPC, sending an `Open` frame and then these frames. Returns the channel's status.
 fn call(two: &WorkerPair, bodies: Vec<Body>) -> tonic::Status {
     let open = wire::Open { job: "job".into(), region: 0, incarnation: 1, operator: 1, index: 0, channel: 0 };
     let frames: Vec<_> = [Body::Open(open)]
         .into_iter()
         .chain(bodies)
-        .map(|body| wire::Frame { body: Some(body), settled: false })
+        .map(|body| wire::ChannelFrame { channel: 0, frame: Some(wire::Frame { body: Some(body), settled: false }) })
         .collect();
     let address = format!("http://{}", two.receiver.local_addr());
     two.runtime.block_on(async {
         let mut client = ExchangeClient::connect(address).await.expect("it listens");
         // Keep the request stream open after the frames, so that only the server can end the call.
         let stream = futures::StreamExt::chain(futures::stream::iter(frames), futures::stream::pending());
-        let mut answer = match client.channel(stream).await {
-            Ok(answer) => answer.into_inner(),
-            Err(status) => return status,
-        };
+        let mut answer = client.channels(stream).await.expect("the call is accepted").into_inner();
         loop {
-            match answer.message().await {
-                Ok(Some(_)) => {}
-                Ok(None) => panic!("the call ended well"),
-                Err(status) => return status,
+            let feedback = answer.message().await.expect("the call goes on").expect("the channel ends first");
+            if let Some(wire::channel_feedback::Body::Ended(status)) = feedback.body {
+                return tonic::Status::new(status.code.into(), status.message);
             }
         }
     })

@@ -1,19 +1,19 @@
-//! Tests the call that a deployment's channels share: the number of calls, granted credit, and older receivers.
+//! Tests the call that a deployment's channels share: the number of calls, and granted credit.
 
 use super::*;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const CHANNELS: usize = 100;
 
-/// Sends on many channels to a server that counts its calls. An old one does not implement the first, shared call.
-fn count_calls(is_old_receiver: bool) -> usize {
+#[test]
+fn channels_of_a_deployment_share_one_call() {
     let two = two();
     let calls = Arc::new(AtomicUsize::new(0));
     let counter = calls.clone();
     let service = ExchangeService { registry: two.receiver.registry.clone(), timing: timing(), own: None };
     let service = ExchangeServer::with_interceptor(service, move |request: Request<()>| {
-        let is_first = counter.fetch_add(1, Ordering::Relaxed) == 0;
-        if is_first && is_old_receiver { Err(tonic::Status::unimplemented("")) } else { Ok(request) }
+        counter.fetch_add(1, Ordering::Relaxed);
+        Ok(request)
     });
     let incoming = two.runtime.block_on(async { TcpIncoming::bind(loopback()) }).expect("a free port");
     let address = incoming.local_addr().expect("bound");
@@ -33,17 +33,7 @@ fn count_calls(is_old_receiver: bool) -> usize {
         );
         assert!(matches!(receive(), GateInput::Frame(_, StreamElement::End)));
     }
-    calls.load(Ordering::Relaxed)
-}
-
-#[test]
-fn channels_of_a_deployment_share_one_call() {
-    assert_eq!(count_calls(false), 1);
-}
-
-#[test]
-fn older_receiver_gets_one_call_for_each_channel() {
-    assert_eq!(count_calls(true), 1 + CHANNELS);
+    assert_eq!(calls.load(Ordering::Relaxed), 1);
 }
 
 #[test]

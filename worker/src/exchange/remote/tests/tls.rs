@@ -107,6 +107,9 @@ fn site_rows_are_accepted_only_from_the_clusters_coordinator() {
 async fn call_by(two: &WorkerPair, way: &ClientTransport) -> Option<tonic::Status> {
     let endpoint = Endpoint::from_shared(format!("http://{}", two.receiver.local_addr())).expect("an URL");
     let connection = way.connect(&endpoint).await.ok()?;
-    let frames = futures::stream::iter([wire::Frame { body: None, settled: false }]);
-    Some(ExchangeClient::new(connection).channel(frames).await.expect_err("refused"))
+    let frames = futures::stream::iter([wire::ChannelFrame::default()]);
+    Some(match ExchangeClient::new(connection).channels(frames).await {
+        Ok(answer) => answer.into_inner().message().await.expect_err("the channel was not opened"),
+        Err(status) => status,
+    })
 }
