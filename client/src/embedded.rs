@@ -331,7 +331,6 @@ fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> WorkerHello {
         term: 0,
         deployments: Vec::new(),
         prefetches: false,
-        reads_packs: CLUSTER,
     }
 }
 

@@ -65,12 +65,9 @@ pub struct WorkerHello {
     /// The highest election term of a leading coordinator that the worker has seen.
     pub term: u64,
     pub deployments: Vec<HeldDeployment>,
-    /// Whether the worker understands a [`PrefetchRequest`]. Older versions do not.
+    /// Whether the worker takes a [`PrefetchRequest`]. One in the coordinator's process does not.
     #[serde(default)]
     pub prefetches: bool,
-    /// Whether the worker can restore state files from packs. Older versions cannot.
-    #[serde(default)]
-    pub reads_packs: bool,
 }
 
 /// A group of one job's tasks that were started together on a worker, with their lifecycle phase, as the worker reports it.

@@ -202,7 +202,6 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             term: 0,
             deployments: Vec::new(),
             prefetches: true,
-            reads_packs: true,
         };
 
         let line = format!("ready worker={worker} data={}", identity.data_address);

@@ -161,7 +161,6 @@ impl Service {
             term: 0,
             deployments: Vec::new(),
             prefetches: false,
-            reads_packs: CLUSTER,
         };
 
         let time = clock.clone();

@@ -30,7 +30,6 @@ pub(crate) fn hello(worker: &str) -> WorkerHello {
         term: 3,
         deployments: Vec::new(),
         prefetches: true,
-        reads_packs: true,
     }
 }
 

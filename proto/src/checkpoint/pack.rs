@@ -2,18 +2,14 @@
 //!
 //! A pack is `EFPK`, the version byte 1, and then the contents of its files. Its path ends with `.pack`. In a manifest,
 //! a packed file has the path, size and CRC32 of the whole pack, and the name `<name>/<offset>-<length>-<crc32>`, in
-//! decimal. So releases that know no packs copy and delete them correctly, and refuse to restore from them, because
-//! such a name is not plain.
+//! decimal. So code that copies or deletes files need not know packs.
 
 use super::StateFile;
 
 pub const MAGIC: &[u8] = b"EFPK\x01";
 pub const EXTENSION: &str = ".pack";
 
-/// A plan option that lets workers write packs. The coordinator sets it when it deploys a job.
-pub const WRITES_PACKS: &str = "job.writes-packs";
-
-/// Only operators with at least this parallelism get packs. Other jobs stay readable for releases without packs.
+/// Only operators with at least this parallelism get packs. Others write few objects anyway, and need not wait for each other.
 pub const PARALLELISM_MIN: u32 = 16;
 
 /// The position of one file in a pack.

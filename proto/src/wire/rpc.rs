@@ -114,7 +114,6 @@ message!(WorkerHello as Hello {
     term,
     deployments: list,
     prefetches,
-    reads_packs,
 });
 message!(HeldDeployment as Held { deployment: required, phase: known });
 message!(WorkerLoad as Load { cpu_millis, resident_bytes, subtasks: list });

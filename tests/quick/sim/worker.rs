@@ -115,7 +115,6 @@ fn hello(id: &WorkerId, number: usize, boot: u64, slots: u32, term: u64) -> Work
         term,
         deployments: Vec::new(),
         prefetches: false,
-        reads_packs: false,
     }
 }
 

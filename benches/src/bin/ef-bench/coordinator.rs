@@ -239,7 +239,6 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
         term: 0,
         deployments: Vec::new(),
         prefetches: false,
-        reads_packs: false,
     };
 
     reports.send((&WorkerMessage::Hello(hello)).into()).await?;

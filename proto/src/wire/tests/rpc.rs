@@ -121,7 +121,6 @@ fn report(g: &mut RandomPlanGenerator) -> WorkerMessage {
         5 => WorkerMessage::Prefetched { job: JobId(g.text()), epoch: Epoch(g.number()) },
         0 => WorkerMessage::Hello(WorkerHello {
             prefetches: g.flag(),
-            reads_packs: g.flag(),
             worker: WorkerId(g.text()),
             boot: g.number(),
             version: g.text(),

@@ -100,7 +100,6 @@ impl SimCloudCoordinator {
             term: self.term,
             deployments: Vec::new(),
             prefetches: false,
-            reads_packs: false,
         };
         self.step(LeaderEvent::Connected { session: SessionId(self.session), hello }, now);
     }

@@ -171,7 +171,6 @@ impl Worker {
             term: 0,
             deployments: Vec::new(),
             prefetches: true,
-            reads_packs: true,
         };
         let clock = Arc::new(ForwardOnlyClock::new());
         let logs = LogBufferLayer::new(clock.clone());

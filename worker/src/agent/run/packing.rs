@@ -2,7 +2,7 @@
 
 use crate::state::StoreRoot;
 use crate::state::packs::PackUploader;
-use ef_proto::checkpoint::pack::{PARALLELISM_MIN, WRITES_PACKS};
+use ef_proto::checkpoint::pack::PARALLELISM_MIN;
 use ef_proto::ids::{Epoch, OperatorId};
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::rpc::DeployRequest;
@@ -26,7 +26,7 @@ pub(super) struct PackedOperator {
 
 pub(super) fn list_packed_operators(request: &DeployRequest) -> Vec<PackedOperator> {
     // The deployment itself reports an invalid plan.
-    let Some(plan) = Plan::decode(&request.plan).ok().filter(|plan| plan.config.contains_key(WRITES_PACKS)) else {
+    let Ok(plan) = Plan::decode(&request.plan) else {
         return Vec::new();
     };
 

@@ -22,7 +22,6 @@ fn identity(term: u64) -> WorkerHello {
         term,
         deployments: Vec::new(),
         prefetches: true,
-        reads_packs: true,
     }
 }
 

@@ -5,7 +5,7 @@ use super::JobController;
 use crate::leader::core::job::plans::receives_from_sites;
 use crate::leader::core::job::residency::{has_uncovered_columns, withhold_errors_of_lower_tiers};
 use crate::leader::redaction::Audience;
-use ef_proto::checkpoint::{Manifest, pack};
+use ef_proto::checkpoint::Manifest;
 use ef_proto::connector::SourceConnector;
 use ef_proto::expr::Expr;
 use ef_proto::features::CLUSTER;
@@ -64,12 +64,6 @@ impl JobController<'_> {
         Manifest { operators: operators.cloned().collect(), ..manifest.clone() }
     }
 
-    /// Any worker may have to restore the job's checkpoints, so all must be able to read packs.
-    fn should_write_packs(&self) -> bool {
-        self.execution.plan.operators.iter().any(|operator| operator.parallelism >= pack::PARALLELISM_MIN)
-            && self.context.workers.iter().all(|(_, worker)| worker.hello.reads_packs || worker.is_lost)
-    }
-
     /// The credentials that workers must hide. None if there are none, or if the only user has just given them.
     fn list_credentials_in_plan(&self) -> Option<HiddenSecrets> {
         if !CLUSTER || self.context.config.is_single_job_process() {
@@ -93,17 +87,16 @@ impl JobController<'_> {
         Some(hidden)
     }
 
-    /// Adds to the stored plan whether the job's SQL can still be rolled back, whether small state files are packed,
-    /// which sites its windows wait for, and what its workers must not report.
+    /// Adds to the stored plan whether the job's SQL can still be rolled back, which sites its windows wait for, and
+    /// what its workers must not report.
     fn encode_plan_for_workers(&self) -> Vec<u8> {
         let job = self.context.job;
         let is_on_trial = self.context.can_roll_back_revision();
         let has_sites = job.part.is_some();
-        let writes_packs = CLUSTER && self.should_write_packs();
         let is_uncovered =
             !self.context.config.is_single_job_process() && has_uncovered_columns(job, &self.execution.plan);
         let credentials = self.list_credentials_in_plan();
-        let needs_additions = is_on_trial || has_sites || writes_packs || is_uncovered || credentials.is_some();
+        let needs_additions = is_on_trial || has_sites || is_uncovered || credentials.is_some();
         if !needs_additions {
             return job.plan.clone();
         }
@@ -114,9 +107,6 @@ impl JobController<'_> {
         }
         if let Some(credentials) = &credentials {
             plan.set_hidden_values(credentials);
-        }
-        if writes_packs {
-            plan.config.insert(pack::WRITES_PACKS.into(), "true".into());
         }
         if is_on_trial {
             plan.config.insert(ON_TRIAL.into(), "true".into());

@@ -430,19 +430,3 @@ INSERT INTO copies SELECT k FROM a;";
         assert_eq!(cluster.job("j").completed, expected, "{:#?}", cluster.transcript);
     }
 }
-
-#[test]
-fn only_wide_jobs_write_packs_and_only_if_all_workers_read_them() {
-    for (parallelism, has_old_worker, expected) in [(16, false, true), (15, false, false), (16, true, false)] {
-        let mut cluster = ScriptedCluster::new();
-        cluster.start("w1", 32);
-        cluster.start("w2", 1);
-        cluster.worker("w2").lacks_packs = has_old_worker;
-        cluster.dial("w2");
-        cluster.submit("j", &super::script::plan("", parallelism, &[]));
-
-        let (_, request) = cluster.workers["w1"].held.values().next().expect("the job is deployed");
-        let plan = ef_proto::plan::Plan::decode(&request.plan).expect("a valid plan");
-        assert_eq!(plan.config.contains_key(ef_proto::checkpoint::pack::WRITES_PACKS), expected);
-    }
-}

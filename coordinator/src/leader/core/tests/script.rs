@@ -412,7 +412,6 @@ impl ScriptedCluster {
             term: worker.term,
             deployments: worker.held.iter().map(held).collect(),
             prefetches: true,
-            reads_packs: !worker.lacks_packs,
         }
     }
 

@@ -31,8 +31,6 @@ pub struct ScriptedWorker {
     pub has_files: bool,
     /// Added to the size of each state file. A change makes it a new file.
     pub file_bytes: u64,
-    /// Whether the worker is of a release that cannot read packs.
-    pub lacks_packs: bool,
 }
 
 impl ScriptedWorker {
