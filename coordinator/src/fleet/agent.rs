@@ -79,13 +79,9 @@ impl Agent {
             let channel = up.borrow_and_update().as_ref().map(|parent| parent.channel.clone());
             let session = async {
                 while let Some(parent) = channel.clone().map(SiteManagementClient::new) {
-                    let ended = tokio::select! {
-                        ended = self.follow(parent.clone()) => ended,
-                        ended = self.report(parent) => ended,
-                    };
-                    // An older parent does not manage its sites.
-                    if ended.is_err_and(|status| status.code() == Code::Unimplemented) {
-                        break;
+                    tokio::select! {
+                        _ = self.follow(parent.clone()) => {}
+                        _ = self.report(parent) => {}
                     }
                     self.set_directives(SiteDirectives::default());
                     sleep(RETRY).await;

@@ -42,9 +42,6 @@ const MAILBOX_CAPACITY: usize = 8192;
 /// run at a time.
 const RESULTS_CAPACITY: usize = 1024;
 
-/// The feature level (version of the log's commands) that introduced several coordinators and stored responses.
-const REPLICATION_FEATURE_LEVEL: u32 = 1;
-
 /// A monotonic clock, in milliseconds since the Unix epoch.
 pub type LeaderClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
@@ -208,7 +205,7 @@ impl LeaderLoop {
     }
 
     async fn clean_up_before_exit(&mut self) {
-        if self.core.supports_feature_level(REPLICATION_FEATURE_LEVEL) {
+        if self.core.meta().group.is_replicated() {
             // Leave only a snapshot behind: after a downgrade, the older version may not know the commands in the log.
             self.compact_log(self.applied_index);
         }

@@ -132,6 +132,21 @@ pub enum AccessChange {
     },
 }
 
+impl AccessChange {
+    /// See [`super::MetaCommand::feature_level`].
+    pub fn feature_level(&self) -> u32 {
+        match self {
+            // The previous release would admit machines with any labels.
+            AccessChange::CreateToken(TokenRecord { grants: TokenGrant::Join { labels, .. }, .. })
+                if !labels.is_empty() =>
+            {
+                4
+            }
+            _ => 0,
+        }
+    }
+}
+
 impl MemberRecord {
     pub fn id(&self) -> String {
         member_id(self.role, &self.name)

@@ -229,14 +229,12 @@ pub struct SubmittedJob {
 }
 
 impl MetaCommand {
-    /// The [feature level](super::group::FEATURE_LEVEL) that a coordinator needs to apply the command.
+    /// The [feature level](super::group::FEATURE_LEVEL) that a coordinator needs to apply the command, or 0 if the previous
+    /// release knows it.
     pub fn feature_level(&self) -> u32 {
         match self {
-            MetaCommand::Submit(submitted) if submitted.owned.is_some() => 3,
-            MetaCommand::Own { .. } => 3,
-            MetaCommand::Fleet(change) => change.feature_level(),
-            MetaCommand::SavepointDisposing { .. } => 2,
-            MetaCommand::Group(_) | MetaCommand::Totals { .. } => 1,
+            MetaCommand::Access(change) => change.feature_level(),
+            MetaCommand::Fleet(change) if matches!(**change, FleetChange::ChooseHeldRows { .. }) => 4,
             _ => 0,
         }
     }

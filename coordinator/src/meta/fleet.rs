@@ -69,13 +69,6 @@ pub struct UpgradeProgress {
     pub sites: BTreeMap<String, String>,
 }
 
-impl FleetChange {
-    /// The feature level that all coordinators need to apply the change.
-    pub fn feature_level(&self) -> u32 {
-        if matches!(self, FleetChange::ChooseHeldRows { .. }) { 4 } else { 3 }
-    }
-}
-
 impl FleetState {
     pub fn running_upgrade(&self) -> Option<&SiteUpgrade> {
         self.upgrade.as_ref().filter(|upgrade| upgrade.state == upgrade_state::RUNNING)

@@ -5,16 +5,15 @@
 
 use super::access::AccessState;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The highest feature level that this version supports. A new command, or a new field that must not be lost, needs a new
 /// level, and is used only when all coordinators support that level.
 ///
-/// - 0: what release 0.1.0 can replay. A coordinator that has never had a peer stays here, so that it can be downgraded.
-/// - 1: several coordinators.
-/// - 2: the disposal of a savepoint is recorded before its files are deleted.
-/// - 3: `efctl apply`, and the management of sites. A single coordinator writes these commands when they are first used.
+/// A group upgrades from the previous release only, which has level 3. So only later levels are checked:
+///
 /// - 4: join tokens that fix labels, and choices about held rows.
 pub const FEATURE_LEVEL: u32 = 4;
 
@@ -117,9 +116,18 @@ impl CoordinatorGroup {
         *self == CoordinatorGroup::default()
     }
 
-    /// The feature level that all coordinators support.
-    pub fn feature_level(&self) -> u32 {
-        self.members.values().map(|member| member.process.feature_level).min().unwrap_or(0)
+    /// Whether the cluster has, or has had, several coordinators.
+    #[inline]
+    pub fn is_replicated(&self) -> bool {
+        CLUSTER && !self.members.is_empty()
+    }
+
+    /// Refuses a change that needs this feature level while a coordinator lacks it.
+    pub fn check_feature_level(&self, feature_level: u32) -> Result<(), Error> {
+        if self.members.values().all(|member| member.process.feature_level >= feature_level) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorCode::Conflict, "upgrade all coordinators first; see `efctl get coordinators`"))
     }
 
     /// The node ids of the coordinators with this role.

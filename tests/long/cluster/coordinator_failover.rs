@@ -18,8 +18,9 @@ fn coordinators_are_upgraded_and_downgraded_one_at_a_time_under_load() {
     let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(3, true));
     group.add_workers(2, 0);
     let mut job = CheckedJob::submit(&group.ctl, &[]);
-    // The old version lacks the command that records a disposal, and stops if it meets it in the log.
-    let old = ["--test-feature-level".to_string(), "1".into()];
+    // The old version lacks tokens that fix labels, and stops if it meets one in the log.
+    let old = ["--test-feature-level".to_string(), "3".into()];
+    let labelled_token = ["token", "create", "--role", "site", "--label", "line=1"];
     for flags in [&old[..], &[], &old] {
         for member in 0..3 {
             group.signal(member, libc::SIGTERM);
@@ -28,20 +29,25 @@ fn coordinators_are_upgraded_and_downgraded_one_at_a_time_under_load() {
             group.restart(member);
             group.await_voters(3);
             let [id, path] = savepoint(&group.ctl, &job.id);
-            group.ctl.efctl(&["savepoint", "dispose", &id]).success();
+            group.ctl.efctl(&["delete", "savepoint", &id]).success();
             assert!(!has_files(path));
             job.progresses();
         }
+        let level = if flags.is_empty() { 4 } else { 3 };
+        assert!(wait::until(PATIENCE, || group.listed(0).iter().all(|it| it["feature_level"] == level)));
         if flags.is_empty() {
+            assert!(wait::until(PATIENCE, || group.ctl.try_json(&labelled_token).is_some()));
+            job.progresses();
             // Without a clean stop, the new command is still in the log.
             group.kill(0);
             let error = group.refusal(0, &old);
-            assert!(error.contains("it needs feature level 2"), "{error}");
+            assert!(error.contains("it needs feature level 4"), "{error}");
             group.restart(0);
             group.await_voters(3);
+        } else {
+            let refusal = group.ctl.efctl(&labelled_token).stderr;
+            assert!(refusal.contains("upgrade all coordinators first"), "{refusal}");
         }
-        let level = if flags.is_empty() { 4 } else { 1 };
-        assert!(wait::until(PATIENCE, || group.listed(0).iter().all(|it| it["feature_level"] == level)));
     }
     assert_eq!(job.restarts(&group.ctl), 0);
     job.finish(&group.ctl);

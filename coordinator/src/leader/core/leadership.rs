@@ -4,15 +4,11 @@
 //! proposed once all coordinators support that level.
 
 use super::effects::LeaderEffect;
-use crate::meta::{ClusterMetadata, MetaCommand};
+use crate::meta::ClusterMetadata;
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::features::CLUSTER;
 
 /// If two timer ticks are further apart than this, the coordinator assumes that its process was suspended.
 const TICK_GAP_MAX_MS: u64 = 500;
-
-/// The feature level that introduced `efctl apply` and the management of sites.
-pub const MANAGEMENT_FEATURE_LEVEL: u32 = 3;
 
 /// This process's role among the coordinators, and the times that its timeouts count from.
 pub struct Leadership {
@@ -90,22 +86,10 @@ pub fn not_leader() -> Error {
     Error::new(ErrorCode::NotLeader, "this coordinator is not the leader; try again")
 }
 
-/// Whether all coordinators can apply the commands of this feature level.
-#[inline]
-pub fn is_feature_level_supported(meta: &ClusterMetadata, feature_level: u32) -> bool {
-    CLUSTER && meta.group.feature_level() >= feature_level
-}
-
 pub fn assert_proposals_are_supported(effects: &[LeaderEffect], meta: &ClusterMetadata) {
     for effect in effects {
         let LeaderEffect::Propose { command, .. } = effect else { continue };
-
-        // A single coordinator may use the management commands, and record a job's losses, at any feature level.
-        let is_only_coordinator = meta.group.members.is_empty();
-        let is_supported = command.feature_level() <= meta.group.feature_level()
-            || (is_only_coordinator && command.feature_level() >= MANAGEMENT_FEATURE_LEVEL)
-            || (is_only_coordinator && matches!(command, MetaCommand::Totals { .. }))
-            || matches!(command, MetaCommand::Group(_));
+        let is_supported = meta.group.check_feature_level(command.feature_level()).is_ok();
         assert!(is_supported, "another coordinator could not apply {command:?}");
     }
 }

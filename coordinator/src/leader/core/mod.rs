@@ -154,11 +154,6 @@ impl LeaderCore {
         &self.meta
     }
 
-    /// Whether all coordinators can apply the commands of this feature level.
-    pub fn supports_feature_level(&self, feature_level: u32) -> bool {
-        leadership::is_feature_level_supported(&self.meta, feature_level)
-    }
-
     /// The plan of a job's current revision, if this leader has decoded it.
     pub fn find_decoded_plan(&self, job: &JobRecord) -> Option<&Plan> {
         self.executions

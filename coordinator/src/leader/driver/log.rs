@@ -7,7 +7,7 @@
 //! that code from their binary.
 
 use super::auditing::identify_audit_author;
-use super::{EffectCause, LeaderLoop, REPLICATION_FEATURE_LEVEL, answers, replication};
+use super::{EffectCause, LeaderLoop, answers, replication};
 use crate::leader::core::{LeaderEvent, ProposalId};
 use crate::leader::decisions::{DecisionEntry, DecisionLogOutput, RefusedEntry, undecodable_entry_error};
 use crate::log::LogOutput;
@@ -32,9 +32,8 @@ impl LeaderLoop {
         if let Some(&EffectCause { caller, at_ms }) = cause {
             entry.author = identify_audit_author(caller, at_ms, &entry.command);
 
-            // Store the response with the command, so that a retry of the request gets it too. All coordinators must
-            // be new enough to read such an entry.
-            if self.core.supports_feature_level(REPLICATION_FEATURE_LEVEL)
+            // Store the response with the command, so that a retry that reaches the next leader gets it too.
+            if self.core.meta().group.is_replicated()
                 && !caller.idempotency_key.is_empty()
                 && let Some(response) = self.core.pending_response(id)
             {

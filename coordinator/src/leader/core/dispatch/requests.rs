@@ -208,7 +208,6 @@ impl LeaderCore {
             }
             ManagementRequest::OwnedJobs { owner } => LeaderResponse::Names(view.list_names_of_owned_jobs(&owner)),
             ManagementRequest::SubmitOwned { request, submission } => {
-                view.check_management_commands_supported()?;
                 return handler.submit_new_job(*request, Some(Box::new(submission)));
             }
             ManagementRequest::Own { job, ownership } => {

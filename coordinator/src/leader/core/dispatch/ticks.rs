@@ -24,9 +24,6 @@ use ef_proto::ids::JobId;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::RescaleJobRequest;
 
-/// The feature level (version of the log's commands) from which a job's totals are stored for the next leader.
-const FAILOVER_FEATURE_LEVEL: u32 = 1;
-
 /// The usual tick interval, which bounds how late a trigger, a timeout or a restart can be.
 pub const TICK_MS: u64 = 20;
 
@@ -155,7 +152,7 @@ impl LeaderCore {
             self.autoscale_job(job_id, now);
         }
 
-        let supports_failover = self.supports_feature_level(FAILOVER_FEATURE_LEVEL);
+        let supports_failover = self.meta.group.is_replicated();
         let Some(mut controller) = self.job_controller(job_id, now) else { return };
         controller.persist_restart_and_loss_totals(supports_failover);
         if job_id.is_preview() {

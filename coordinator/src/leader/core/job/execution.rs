@@ -17,7 +17,6 @@ use super::sharing::SharingState;
 use super::stall_detection::StallDetector;
 use super::sweep_schedule::SweepSchedule;
 use crate::leader::core::config::LeaderConfig;
-use crate::leader::core::leadership::is_feature_level_supported;
 use crate::meta::{ClusterMetadata, JobRecord, ReportedLosses};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, SubtaskId};
@@ -30,9 +29,6 @@ use std::sync::Arc;
 /// How much longer than the heartbeat timeout a new leader waits for workers, which must first notice that the old
 /// leader is silent.
 const FAILOVER_MS: u64 = 5_000;
-
-/// The feature level from which a cluster can have several coordinators.
-const FAILOVER_FEATURE_LEVEL: u32 = 1;
 
 /// The leader's in-memory state of one job. A new leader rebuilds it from the decision log and the workers' reports.
 pub struct JobExecution {
@@ -113,7 +109,7 @@ impl JobExecution {
         let tasks = plan.tasks();
 
         // Workers connect to a new leader within seconds. Those that do not are given the heartbeat timeout.
-        let supports_failover = is_feature_level_supported(meta, FAILOVER_FEATURE_LEVEL);
+        let supports_failover = meta.group.is_replicated();
         let connect_by_ms = now + config.heartbeat_timeout_ms + if supports_failover { FAILOVER_MS } else { 0 };
         let totals = job.totals.as_deref().cloned().unwrap_or_default();
         let mut losses = totals.reported.clone().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Requests that create and revoke tokens, and that enrol and revoke members (workers and sites with a certificate).
 
 use super::RequestHandler;
-use crate::leader::core::leadership::{is_feature_level_supported, not_leader};
+use crate::leader::core::leadership::not_leader;
 use crate::leader::core::views::{member_to_wire, token_to_wire};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::MetaCommand;
@@ -10,8 +10,6 @@ use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::WorkerId;
 use ef_tls::MemberRole;
-
-const FIXED_LABELS_FEATURE_LEVEL: u32 = 4;
 
 impl RequestHandler<'_> {
     /// A coordinator that is not the leader still recognizes callers, so that it can report on itself. It refuses only
@@ -37,18 +35,6 @@ impl RequestHandler<'_> {
         now: u64,
     ) -> Result<(), Error> {
         self.view.meta.access.check_token(now)?;
-        // A coordinator of an earlier release would admit machines with any labels.
-        let fixes_labels = matches!(&grants, TokenGrant::Join { labels, .. } if !labels.is_empty());
-        let is_only_coordinator = self.view.meta.group.members.is_empty();
-        if fixes_labels
-            && !is_only_coordinator
-            && !is_feature_level_supported(self.view.meta, FIXED_LABELS_FEATURE_LEVEL)
-        {
-            return Err(Error::new(
-                ErrorCode::Conflict,
-                "upgrade all coordinators first; see `efctl get coordinators`",
-            ));
-        }
 
         let mut id = self.generate_random_id();
         while self.view.meta.access.tokens.contains_key(&id) {
@@ -67,7 +53,9 @@ impl RequestHandler<'_> {
             revoked: false,
         };
         let response = LeaderResponse::Token(token_to_wire(&token, now));
-        self.propose_access_change(AccessChange::CreateToken(token), response);
+        let change = AccessChange::CreateToken(token);
+        self.view.meta.group.check_feature_level(change.feature_level())?;
+        self.propose_access_change(change, response);
         Ok(())
     }
 

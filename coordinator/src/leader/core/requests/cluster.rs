@@ -105,9 +105,9 @@ impl RequestHandler<'_> {
         Ok(())
     }
 
-    /// Proposes a command of `efctl apply` or of the management of sites, which older coordinators do not know.
+    /// Proposes a command of `efctl apply` or of the management of sites.
     pub fn propose_management_command(&mut self, command: MetaCommand) -> Result<(), Error> {
-        self.view.check_management_level_supported(command.feature_level())?;
+        self.view.meta.group.check_feature_level(command.feature_level())?;
         check_for_conflict(&command, self.view.meta)?;
         self.propose_then_reply(command, LeaderResponse::Done);
         Ok(())

@@ -3,7 +3,6 @@
 use super::RequestHandler;
 use crate::consent::{self, Consent};
 use crate::leader::core::effects::{DescribeTarget, LeaderEffect};
-use crate::leader::core::leadership::is_feature_level_supported;
 use crate::leader::core::savepoints::build_savepoint_path;
 use crate::leader::core::sites::SiteSelection;
 use crate::leader::core::views::savepoint_to_wire;
@@ -13,9 +12,6 @@ use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::{
     CheckpointRequest, CreateSavepointRequest, DisposeSavepointRequest, Savepoint, SavepointRequest,
 };
-
-/// The feature level (version of the log's commands) from which a disposal is recorded before files are deleted.
-const RECORDED_DISPOSAL_FEATURE_LEVEL: u32 = 2;
 
 impl RequestHandler<'_> {
     pub fn create_savepoint(&mut self, request: CreateSavepointRequest) -> Result<(), Error> {
@@ -67,8 +63,8 @@ impl RequestHandler<'_> {
         let path = record.map_or(request.savepoint, |record| record.path.clone());
         let deletion = LeaderEffect::DeleteSavepoint { id: self.request_id, savepoint: savepoint_id.clone(), path };
 
-        if is_feature_level_supported(self.view.meta, RECORDED_DISPOSAL_FEATURE_LEVEL) && !savepoint_id.is_empty() {
-            // Record first: this process may be deposed at any moment, and its successor must not offer the savepoint.
+        if !savepoint_id.is_empty() {
+            // Record first: this process may be deposed or killed at any moment, and its successor must not offer the savepoint.
             self.outbox.propose_then_emit(MetaCommand::SavepointDisposing { id: savepoint_id }, deletion);
         } else {
             self.outbox.push(deletion);

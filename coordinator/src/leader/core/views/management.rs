@@ -5,7 +5,6 @@
 
 use super::ClusterView;
 use crate::apply::{self, ApplyContext, ApplyStep};
-use crate::leader::core::leadership::{MANAGEMENT_FEATURE_LEVEL, is_feature_level_supported};
 use crate::leader::mailbox::ApplyDecision;
 use crate::meta::JobRecord;
 use crate::planner::mentions_restricted_columns;
@@ -13,18 +12,6 @@ use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::JobSpec;
 
 impl ClusterView<'_> {
-    pub fn check_management_commands_supported(&self) -> Result<(), Error> {
-        self.check_management_level_supported(MANAGEMENT_FEATURE_LEVEL)
-    }
-
-    pub fn check_management_level_supported(&self, feature_level: u32) -> Result<(), Error> {
-        let is_only_coordinator = self.meta.group.members.is_empty();
-        if is_only_coordinator || is_feature_level_supported(self.meta, feature_level) {
-            return Ok(());
-        }
-        Err(Error::new(ErrorCode::Conflict, "upgrade all coordinators first; see `efctl get coordinators`"))
-    }
-
     /// Decides what brings the job with this name closer to its specification. Without a specification, the job is
     /// removed if it is in `pruned`.
     pub fn decide_next_apply_step(
