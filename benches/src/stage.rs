@@ -14,7 +14,7 @@ use ef_worker::error::Result;
 use ef_worker::expr::{CompiledCalc, EvalContext};
 use ef_worker::frame::END_OF_TIME;
 use ef_worker::module::LoadedModules;
-use ef_worker::operator::{self, OperatorContext, OutputCollector, StreamOperator};
+use ef_worker::operator::{self, OperatorContext, OutputCollector, PlanFacts, StreamOperator};
 use ef_worker::state::{KeyedStateStore, StateStoreFactory, WorkerMemory};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -92,8 +92,14 @@ impl OperatorHarness {
     fn build(&self, at: usize) -> Box<dyn StreamOperator> {
         let Plan { operators, max_parallelism, .. } = &self.plan;
         let inputs = [operators[self.feeder(at)].schema.clone()];
-        let built =
-            operator::build(&operators[at].kind, &inputs, &operators[at].schema, *max_parallelism, 0..*max_parallelism);
+        let built = operator::build(
+            &operators[at].kind,
+            &inputs,
+            &operators[at].schema,
+            *max_parallelism,
+            0..*max_parallelism,
+            &PlanFacts::default(),
+        );
         built.unwrap_or_else(|e| panic!("{e}"))
     }
 

@@ -16,7 +16,7 @@ use super::inline_bytes::InlineBytes;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
 use super::unavailable_values::fill_unavailable_values;
-use super::{FailedRows, OperatorContext, StreamOperator};
+use super::{FailedRows, OperatorContext, PlanFacts, StreamOperator, TimeStatus};
 use crate::error::{Error, ErrorContext, Result};
 use crate::expr::CompiledExpr;
 use crate::metrics::OperatorMetrics;
@@ -156,6 +156,12 @@ impl BroadcastJoinOperator {
             decoded_table: None,
             checkpoints_table: is_first_subtask && !plan.copied,
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>, inputs: &[Schema]) -> Self {
+        self.has_periodic_barriers = facts.has_periodic_barriers;
+        self.failed_rows = facts.error_table.map(|table| FailedRows::new(table, inputs));
+        self
     }
 
     /// Buffers a changelog batch of the table. Unless the changes wait for a barrier, it also applies them.
@@ -372,22 +378,14 @@ impl StreamOperator for BroadcastJoinOperator {
         }
     }
 
-    fn expect_no_periodic_barriers(&mut self) {
-        self.has_periodic_barriers = false;
-    }
-
-    fn divert_failed_rows(&mut self, rows: FailedRows) {
-        self.failed_rows = Some(rows);
-    }
-
     fn report_metrics(&self, metrics: &OperatorMetrics) {
         if let Some(failed_rows) = &self.failed_rows {
             failed_rows.report_metrics(metrics);
         }
     }
 
-    fn needs_clock_ticks(&self) -> bool {
-        true
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus { needs_clock_ticks: true, ..TimeStatus::default() }
     }
 
     fn snapshot(&mut self, _store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

@@ -1,6 +1,6 @@
 //! The stateless operator that filters and then projects rows by evaluating expressions.
 
-use super::{FailedRows, OperatorContext, StreamOperator};
+use super::{FailedRows, OperatorContext, PlanFacts, StreamOperator};
 use crate::error::Result;
 use crate::expr::{CompiledCalc, EvalContext};
 use crate::metrics::OperatorMetrics;
@@ -24,6 +24,11 @@ impl CalcOperator {
             failed_rows: None,
         })
     }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>, inputs: &[Schema]) -> Self {
+        self.failed_rows = facts.error_table.map(|table| FailedRows::new(table, inputs));
+        self
+    }
 }
 
 impl StreamOperator for CalcOperator {
@@ -46,10 +51,6 @@ impl StreamOperator for CalcOperator {
             context.out.emit(result)?;
         }
         failed_rows.emit_to_error_output(context)
-    }
-
-    fn divert_failed_rows(&mut self, rows: FailedRows) {
-        self.failed_rows = Some(rows);
     }
 
     fn report_metrics(&self, metrics: &OperatorMetrics) {

@@ -1,21 +1,20 @@
 //! The operator interface: how a task calls an operator, and how the operator emits rows.
 //!
 //! An operator has two kinds of state. Keyed state goes into a state store. Everything else, such as a watermark, is
-//! encoded as one byte string per subtask, called its blob. Only [`StreamOperator::on_batch`] must be implemented.
+//! encoded as one byte string per subtask, called its blob. Only [`StreamOperator::on_batch`] must be implemented. What an
+//! operator must know about the rest of the plan, it gets when it is built: see [`super::PlanFacts`].
 
-use super::percentiles::ColumnFractions;
 use super::state::AnyKeyedState;
+use super::time_status::{RestoredTime, TimeStatus};
 use crate::connector::PublishProgress;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
-use crate::time::IdleEventTime;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::ids::Epoch;
 use ef_proto::plan::EdgeOutput;
-use ef_proto::rpc::LateRow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -99,40 +98,6 @@ impl OperatorContext<'_> {
     }
 }
 
-/// Counters of rows that were late or had a NULL time. Like the input and output row counts, they are not restored from
-/// a checkpoint.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct UntimelyRowCounts {
-    /// Number of rows that were too late for all their windows.
-    pub late_rows: u64,
-    /// The first late row.
-    pub first_late: Option<LateRow>,
-    /// Number of rows without a window because their time was NULL.
-    pub null_time_rows: u64,
-}
-
-impl UntimelyRowCounts {
-    /// Counts late rows, whose window had already ended at watermark `event_time_ms`.
-    pub fn count_late(&mut self, rows: u64, window_end_ms: i64, event_time_ms: i64) {
-        self.late_rows += rows;
-        self.first_late.get_or_insert(LateRow { window_end_ms, event_time_ms });
-    }
-}
-
-/// What an operator needs to know about the operators downstream of it.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct DownstreamState {
-    /// Whether any downstream operator keeps state.
-    pub exists: bool,
-    /// Whether downstream state expires unless it is updated, and this operator's output may contain updates.
-    pub expires: bool,
-    /// Whether downstream results depend on the order in which the rows of a key arrive.
-    pub reads_order: bool,
-    /// Whether to hold the watermark back for results that this operator has not emitted yet. True if a downstream
-    /// operator depends on event time, and the wait has a time limit.
-    pub awaits_results: bool,
-}
-
 /// Two-phase commit for an operator that, like a sink, publishes something when a checkpoint completes.
 pub trait CheckpointPublisher {
     /// Stages what is to be published and returns the operator's checkpoint blob. Called at each snapshot, also after
@@ -174,15 +139,8 @@ pub trait StreamOperator: Send {
     }
 
     /// Announces the input's next watermark, before the task approaches it in the steps of
-    /// [`StreamOperator::next_watermark_step`].
+    /// [`TimeStatus::next_watermark_step`].
     fn announce_next_watermark(&mut self, _watermark: i64) {}
-
-    /// For an operator that generates rows to fill gaps in time: the next watermark at which it does so. The task
-    /// advances a large watermark jump in such steps, so that downstream operators need not buffer all generated rows
-    /// at once.
-    fn next_watermark_step(&self) -> Option<i64> {
-        None
-    }
 
     /// The sources have no more rows for now, so the operator may emit rows with event time `time`. More rows with the
     /// same time may follow and are not late; older rows are.
@@ -196,90 +154,34 @@ pub trait StreamOperator: Send {
         false
     }
 
-    /// Whether rows wait for an external system. [`StreamOperator::on_clock`] must emit their results when they arrive.
-    fn has_pending_results(&self) -> bool {
-        false
-    }
-
-    /// The earliest time at which [`StreamOperator::on_input_caught_up`] has anything to do, or a window fires.
-    fn oldest_buffered_ms(&self) -> Option<i64> {
-        None
-    }
-
-    /// The end of the last window that can have no further result. It may be after the watermark, because windows also
-    /// close by the clock while the input is idle.
-    fn windows_closed_until_ms(&self) -> Option<i64> {
-        None
-    }
-
-    /// The event time that the output has reached at the end of an input whose newest row is at `input_ms`.
-    fn newest_result_ms(&self, input_ms: i64) -> Option<i64> {
-        Some(input_ms)
-    }
-
-    /// Output rows can be this much older than the input's watermark. The task lowers the forwarded watermark by it.
-    fn watermark_delay_ms(&self) -> u64 {
-        0
-    }
-
-    /// The highest watermark that the task may forward, because results with this time may still follow.
-    fn watermark_limit(&self) -> i64 {
-        i64::MAX
+    /// Where the operator stands in time. The task asks after most calls, so this must be cheap.
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus::default()
     }
 
     /// Called once, before any input. By default it removes the restored state that has expired while the job was down.
     fn on_start(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        if self.needs_clock_ticks() { self.on_clock(context) } else { Ok(()) }
+        if needs_clock_ticks(self) { self.on_clock(context) } else { Ok(()) }
     }
 
     /// The processing clock has advanced (`context.now_ms`). Called about every 10 ms between batches, if
-    /// [`StreamOperator::needs_clock_ticks`].
+    /// [`needs_clock_ticks`].
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         self.keyed_state_mut().map_or(Ok(()), |state| state.on_clock(context.now_ms, context.store))
-    }
-
-    /// Whether the task must call [`StreamOperator::on_clock`].
-    fn needs_clock_ticks(&self) -> bool {
-        self.keyed_state().is_some_and(|state| state.needs_clock_ticks())
     }
 
     /// Passes the size above which the operator may be asked to spill: before the first row, and after each measurement.
     fn set_memory_share(&mut self, _bytes: usize) {}
 
-    /// Whether results are due at exact processing times. Other operators get fewer ticks while their input is silent.
-    fn has_processing_timers(&self) -> bool {
-        false
-    }
-
     /// All upstream tasks of this input have reached the end of time, so it gets no more rows in this run.
     fn on_input_end(&mut self, _input: usize, _now_ms: i64) {}
-
-    /// Called after a restore for each bounded input. It may have ended in an earlier run, and reports that again only
-    /// later.
-    fn set_input_bounded(&mut self, _input: usize) {}
-
-    /// Declares which output columns are read only by PERCENTILE. Called once, before the first row.
-    fn set_percentile_fractions(&mut self, _fractions: &ColumnFractions<'_>) {}
-
-    /// Called once at the start with the operator's position among the job's stateful operators. That position
-    /// determines how its event time advances while its input is idle.
-    fn set_idle_event_time(&mut self, _idle_time: IdleEventTime) {}
-
-    /// Called once, before the first row.
-    fn set_downstream(&mut self, _downstream: DownstreamState) {}
-
-    /// Notifies a group aggregate that the updates in its input change nothing: a `DISTINCT` sends them for its duplicates.
-    fn treat_updates_as_repeats(&mut self) {}
-
-    /// Notifies a broadcast join that periodic checkpoints are disabled. Sources and savepoints may still cause barriers.
-    fn expect_no_periodic_barriers(&mut self) {}
 
     /// Notifies the operator that all its inputs have been idle since this processing time (None if unknown). They
     /// count as idle until the next watermark.
     fn on_input_idle(&mut self, _since_ms: Option<i64>) {}
 
-    /// Called before a barrier, and before the input's idle status is forwarded: sends rows that must not come after
-    /// it, such as the partial results of a local aggregate.
+    /// Called before a barrier, before the input's idle status is forwarded, and at the end of the input: sends rows that
+    /// must not come after it, such as the partial results of a local aggregate.
     fn before_barrier(&mut self, _context: &mut OperatorContext<'_>) -> Result<()> {
         Ok(())
     }
@@ -326,11 +228,8 @@ pub trait StreamOperator: Send {
         state.restore(store, blobs.is_empty())
     }
 
-    /// Called when all inputs have ended. The final watermark `END_OF_TIME` has already fired the windows, and only
-    /// snapshots follow.
-    fn on_end(&mut self, _context: &mut OperatorContext<'_>) -> Result<()> {
-        Ok(())
-    }
+    /// Called once, after [`StreamOperator::restore`].
+    fn restore_time(&mut self, _restored: RestoredTime) {}
 
     /// Moves in-memory state to `store` to free memory. The task calls this between batches if
     /// [`StreamOperator::memory_bytes`] exceeds what the worker's memory pool grants and the store is on disk.
@@ -343,26 +242,6 @@ pub trait StreamOperator: Send {
         self.keyed_state().map_or(0, |state| state.memory_bytes())
     }
 
-    /// A watermark for the checkpoint to store beside the operator's state.
-    fn snapshot_watermark(&self) -> Option<i64> {
-        None
-    }
-
-    /// Called before [`StreamOperator::restore`] with the position that each grouping key had in the checkpoint, if new
-    /// SQL has reordered them. The store's keys are already migrated.
-    fn set_stored_key_order(&mut self, _order: &[usize]) {}
-
-    /// Restores the lowest [`StreamOperator::snapshot_watermark`] of the checkpointed subtasks, or the highest for
-    /// `SET_EVENT_TIME` and process table functions.
-    fn restore_watermark(&mut self, _watermark: i64) {}
-
-    /// Called after a restore if the operator's time is read from the worker's clock. If that was ahead at the
-    /// checkpoint, the operator goes back to the present, so that new rows are not late.
-    fn rewind_to_clock(&mut self, _now_ms: i64) {}
-
-    /// Makes the operator send the rows for which an expression fails to its error output.
-    fn divert_failed_rows(&mut self, _rows: super::FailedRows) {}
-
     /// A description of the state for the user, called after [`StreamOperator::snapshot`]. None: the operator has no
     /// state.
     fn state_summary(&self) -> Option<StateSummary> {
@@ -372,16 +251,9 @@ pub trait StreamOperator: Send {
     /// Called once before the first batch with the flag that is set when the task is cancelled. A blocking call must
     /// fail soon after that.
     fn set_cancellation_flag(&mut self, _flag: Arc<AtomicBool>) {}
+}
 
-    /// Notifies a time-series operator that its window aggregate does not count the late readings that it forwards.
-    fn count_all_late_readings(&mut self) {}
-
-    /// Notifies a window aggregate that a time-series operator has counted the late readings in its input. It then counts
-    /// only late partial results: the rows that have a value in `column`.
-    fn count_only_late_partial_results(&mut self, _column: usize) {}
-
-    /// The counts of rows in this run that were late or had a NULL time.
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        UntimelyRowCounts::default()
-    }
+/// Whether the task must call [`StreamOperator::on_clock`]: the operator asks for it, or its keyed state expires.
+pub fn needs_clock_ticks(operator: &(impl StreamOperator + ?Sized)) -> bool {
+    operator.time_status().needs_clock_ticks || operator.keyed_state().is_some_and(|state| state.needs_clock_ticks())
 }

@@ -8,7 +8,7 @@ use super::batches::gather_rows;
 use super::keyed::{KeyedEntryState, KeyedStateEntry};
 use super::state::AnyKeyedState;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
@@ -208,8 +208,8 @@ impl StreamOperator for CrossingsOperator {
         Some(&mut self.positions)
     }
 
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus { untimely: self.untimely, ..TimeStatus::default() }
     }
 
     fn report_metrics(&self, metrics: &OperatorMetrics) {

@@ -15,7 +15,7 @@ use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, ChunkedStoreScan};
 use super::timed_batch::TimedBatch;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, RestoredTime, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::state::{KeyedStateStore, StateStoreKind};
@@ -328,8 +328,12 @@ impl StreamOperator for DeduplicateOperator {
         Ok(())
     }
 
-    fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.first_rows.earliest_timer_ms()
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            oldest_buffered_ms: self.first_rows.earliest_timer_ms(),
+            untimely: self.untimely,
+            ..TimeStatus::default()
+        }
     }
 
     fn on_input_caught_up(&mut self, time_ms: i64, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -394,14 +398,10 @@ impl StreamOperator for DeduplicateOperator {
         self.first_rows.restore(store, is_fresh_start)
     }
 
-    fn rewind_to_clock(&mut self, now_ms: i64) {
-        if ef_proto::clock::is_ahead(self.watermark, now_ms) {
+    fn restore_time(&mut self, restored: RestoredTime) {
+        if restored.clock_ms.is_some_and(|now_ms| ef_proto::clock::is_ahead(self.watermark, now_ms)) {
             self.watermark = NO_WATERMARK;
         }
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }
 

@@ -11,12 +11,11 @@ mod sets;
 mod tests;
 mod values;
 
-use super::DownstreamState;
 use super::accumulate::{GroupAccumulators, has_float_sum_state};
-use super::percentiles::{ColumnFractions, PercentileFractions};
+use super::percentiles::PercentileFractions;
 use super::row_kinds::{read_row_kinds, select_inserts};
 use super::state::{AnyKeyedState, KeyedState};
-use super::{OperatorContext, StreamOperator, key_types};
+use super::{OperatorContext, PlanFacts, StreamOperator, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
@@ -112,6 +111,14 @@ impl GroupAggregateOperator {
             unmatched_retractions: 0,
             memory_share: usize::MAX,
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
+        self.fractions = PercentileFractions::new(&mut columns.into_iter(), facts.percentile_fractions);
+        self.repeats_results = facts.downstream.expires;
+        self.updates_are_repeats = facts.updates_are_repeats;
+        self
     }
 
     #[inline]
@@ -341,21 +348,8 @@ impl StreamOperator for GroupAggregateOperator {
         Ok(())
     }
 
-    fn set_percentile_fractions(&mut self, column_fractions: &ColumnFractions<'_>) {
-        let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
-        self.fractions = PercentileFractions::new(&mut columns.into_iter(), column_fractions);
-    }
-
     fn set_memory_share(&mut self, bytes: usize) {
         self.memory_share = bytes;
-    }
-
-    fn set_downstream(&mut self, downstream: DownstreamState) {
-        self.repeats_results = downstream.expires;
-    }
-
-    fn treat_updates_as_repeats(&mut self) {
-        self.updates_are_repeats = true;
     }
 
     fn visit_current_rows(

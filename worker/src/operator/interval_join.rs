@@ -20,7 +20,7 @@ use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::time_order;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, RestoredTime, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::expr::CompiledExpr;
 use crate::frame::BATCH_ROWS;
@@ -335,6 +335,17 @@ impl IntervalJoinOperator {
     fn emit_columns(&self, columns: Vec<ArrayRef>, context: &mut OperatorContext<'_>) -> Result<()> {
         context.emit(&self.output, columns, "cannot build the output of an interval join")
     }
+
+    /// How much older than the watermark an output row can be: a row is emitted only when its match arrives, or when no
+    /// match can arrive any more. A held match can be older by the whole width of the interval.
+    fn watermark_delay_ms(&self) -> u64 {
+        let [left_ms, right_ms] = self.retention_ms;
+        let mut delay_ms = left_ms.max(right_ms);
+        if self.horizon_side.is_some() {
+            delay_ms = delay_ms.max(self.interval_width_ms());
+        }
+        u64::try_from(delay_ms).unwrap_or(0)
+    }
 }
 
 fn create_row_format(schema: &Schema) -> Result<RowFormat> {
@@ -402,15 +413,13 @@ impl StreamOperator for IntervalJoinOperator {
         self.state.discard_obsolete_entries(self.watermark, context.store)
     }
 
-    /// How much older than the watermark an output row can be: a row is emitted only when its match arrives, or when no
-    /// match can arrive any more. A held match can be older by the whole width of the interval.
-    fn watermark_delay_ms(&self) -> u64 {
-        let [left_ms, right_ms] = self.retention_ms;
-        let mut delay_ms = left_ms.max(right_ms);
-        if self.horizon_side.is_some() {
-            delay_ms = delay_ms.max(self.interval_width_ms());
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            watermark_delay_ms: self.watermark_delay_ms(),
+            watermark_to_store: Some(self.watermark),
+            untimely: self.untimely,
+            ..TimeStatus::default()
         }
-        u64::try_from(delay_ms).unwrap_or(0)
     }
 
     fn set_memory_share(&mut self, bytes: usize) {
@@ -455,14 +464,12 @@ impl StreamOperator for IntervalJoinOperator {
         Ok(())
     }
 
-    fn snapshot_watermark(&self) -> Option<i64> {
-        Some(self.watermark)
-    }
-
-    fn restore_watermark(&mut self, watermark: i64) {
-        self.watermark = watermark;
-        self.drop_loaded_expired_rows(0..self.state.keys().slot_bound() as u32);
-        self.state.remove_empty_keys();
+    fn restore_time(&mut self, restored: RestoredTime) {
+        if let Some(watermark) = restored.watermark {
+            self.watermark = watermark;
+            self.drop_loaded_expired_rows(0..self.state.keys().slot_bound() as u32);
+            self.state.remove_empty_keys();
+        }
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -471,10 +478,6 @@ impl StreamOperator for IntervalJoinOperator {
 
     fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }
 

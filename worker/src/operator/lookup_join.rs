@@ -15,7 +15,7 @@ mod tests;
 
 use super::batches::{combine_null_masks, gather_rows};
 use super::state::AnyKeyedState;
-use super::{OperatorContext, StreamOperator};
+use super::{OperatorContext, StreamOperator, TimeStatus};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
 use crate::frame::BATCH_ROWS;
@@ -418,19 +418,11 @@ impl StreamOperator for LookupJoinOperator {
         }
     }
 
-    fn has_pending_results(&self) -> bool {
-        !self.pending.is_empty()
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        true
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus { has_pending_results: !self.pending.is_empty(), needs_clock_ticks: true, ..TimeStatus::default() }
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.wait_for_all_batches(context)
-    }
-
-    fn on_end(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         self.wait_for_all_batches(context)
     }
 

@@ -23,6 +23,7 @@ mod counted_tree;
 #[cfg(feature = "vision")]
 mod crossings;
 pub mod deduplicate;
+mod facts;
 mod failed_rows;
 pub mod group_aggregate;
 mod group_set;
@@ -64,6 +65,7 @@ pub mod testing;
 mod time_order;
 mod time_segments;
 mod time_series;
+mod time_status;
 mod timed_batch;
 mod timer_queue;
 pub mod top_n;
@@ -78,11 +80,12 @@ pub mod window_join;
 pub mod window_top_n;
 
 pub use contract::{
-    BatchBudget, CheckpointPublisher, DownstreamState, OperatorContext, OutputCollector, StreamOperator,
-    UntimelyRowCounts,
+    BatchBudget, CheckpointPublisher, OperatorContext, OutputCollector, StreamOperator, needs_clock_ticks,
 };
+pub use facts::{DownstreamState, PlanFacts};
 pub use failed_rows::FailedRows;
 pub use state_migration::StateMigration;
+pub use time_status::{NewestResult, RestoredTime, TimeStatus, UntimelyRowCounts};
 
 use broadcast_join::BroadcastJoinOperator;
 use calc::CalcOperator;
@@ -117,6 +120,7 @@ pub fn build(
     output: &Schema,
     max_parallelism: u16,
     key_groups: Range<u16>,
+    facts: &PlanFacts<'_>,
 ) -> Result<Box<dyn StreamOperator>> {
     let input = |index: usize| {
         inputs
@@ -129,7 +133,7 @@ pub fn build(
         // `TopN` is the plan of several operators that keep rows by key. Every binary has these two, which correspond
         // to Flink's ChangelogNormalize and SinkUpsertMaterializer.
         OperatorKind::TopN(spec) if spec.normalizes => {
-            Box::new(normalize::NormalizeOperator::new(spec, output, max_parallelism)?)
+            Box::new(normalize::NormalizeOperator::new(spec, output, max_parallelism)?.with_facts(facts))
         }
         OperatorKind::TopN(spec) if spec.materializes => {
             Box::new(materialize::MaterializeOperator::new(spec, output, max_parallelism)?)
@@ -157,30 +161,46 @@ pub fn build(
             return Err(Error::not_built("CREATE FUNCTION (cargo feature `wasm`)"));
         }
 
+        OperatorKind::TopN(spec) if facts.ranks_only_rise => {
+            Box::new(TopNOperator::new(spec, input(0)?, output, max_parallelism)?.with_rising_ranks().with_facts(facts))
+        }
         OperatorKind::Process(spec) => {
             Box::new(process::ProcessOperator::new(spec, input(0)?, output, max_parallelism)?)
         }
-        OperatorKind::Figures(spec) => Box::new(TimeSeriesOperator::new(spec, input(0)?, output, max_parallelism)?),
-        OperatorKind::Resample(spec) => Box::new(ResampleOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::Figures(spec) => {
+            Box::new(TimeSeriesOperator::new(spec, input(0)?, output, max_parallelism)?.with_facts(facts))
+        }
+        OperatorKind::Resample(spec) => {
+            Box::new(ResampleOperator::new(spec, input(0)?, output, max_parallelism)?.with_facts(facts))
+        }
         OperatorKind::SetEventTime(spec) => Box::new(SetEventTimeOperator::new(spec)),
         OperatorKind::Sort(spec) => Box::new(sort::SortOperator::new(spec, input(0)?, output)?),
-        OperatorKind::Calc(spec) => Box::new(CalcOperator::new(spec, input(0)?, output)?),
-        OperatorKind::WindowAssign(spec) => Box::new(WindowAssignOperator::new(spec, input(0)?, output)?),
-        OperatorKind::WindowAggregate(spec) if matches!(spec.window, WindowKind::Session { .. }) => {
-            Box::new(SessionWindowOperator::new(spec, input(0)?, output, max_parallelism, key_groups)?)
+        OperatorKind::Calc(spec) => Box::new(CalcOperator::new(spec, input(0)?, output)?.with_facts(facts, inputs)),
+        OperatorKind::WindowAssign(spec) => {
+            Box::new(WindowAssignOperator::new(spec, input(0)?, output)?.with_facts(facts))
         }
-        OperatorKind::WindowAggregate(spec) => {
-            Box::new(WindowAggregateOperator::new(spec, input(0)?, output, max_parallelism, key_groups)?)
-        }
+        OperatorKind::WindowAggregate(spec) if matches!(spec.window, WindowKind::Session { .. }) => Box::new(
+            SessionWindowOperator::new(spec, input(0)?, output, max_parallelism, key_groups)?.with_facts(facts),
+        ),
+        OperatorKind::WindowAggregate(spec) => Box::new(
+            WindowAggregateOperator::new(spec, input(0)?, output, max_parallelism, key_groups)?.with_facts(facts),
+        ),
         OperatorKind::GroupAggregate(spec) => {
-            Box::new(GroupAggregateOperator::new(spec, input(0)?, output, max_parallelism)?)
+            Box::new(GroupAggregateOperator::new(spec, input(0)?, output, max_parallelism)?.with_facts(facts))
         }
-        OperatorKind::Over(spec) => Box::new(OverWindowOperator::new(spec, input(0)?, output, max_parallelism)?),
-        OperatorKind::Match(spec) => Box::new(MatchRecognizeOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::Over(spec) => {
+            Box::new(OverWindowOperator::new(spec, input(0)?, output, max_parallelism)?.with_facts(facts))
+        }
+        OperatorKind::Match(spec) => {
+            Box::new(MatchRecognizeOperator::new(spec, input(0)?, output, max_parallelism)?.with_facts(facts))
+        }
         // A processing-time temporal join, whose table is broadcast to all subtasks.
         OperatorKind::TemporalJoin(spec) if let Some(primary_key) = &spec.shared => {
             let is_first_subtask = key_groups.start == 0;
-            Box::new(BroadcastJoinOperator::new(spec, primary_key, input(0)?, input(1)?, output, is_first_subtask)?)
+            Box::new(
+                BroadcastJoinOperator::new(spec, primary_key, input(0)?, input(1)?, output, is_first_subtask)?
+                    .with_facts(facts, inputs),
+            )
         }
         OperatorKind::TemporalJoin(spec) => {
             Box::new(TemporalJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?)
@@ -200,18 +220,20 @@ pub fn build(
             Box::new(DeduplicateOperator::new(spec, time, input(0)?, output, max_parallelism)?)
         }
         OperatorKind::TopN(spec) if BestRowOperator::supports_plan(spec) => {
-            Box::new(BestRowOperator::new(spec, input(0)?, output, max_parallelism)?)
+            Box::new(BestRowOperator::new(spec, input(0)?, output, max_parallelism)?.with_facts(facts))
         }
-        OperatorKind::TopN(spec) => Box::new(TopNOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::TopN(spec) => {
+            Box::new(TopNOperator::new(spec, input(0)?, output, max_parallelism)?.with_facts(facts))
+        }
         OperatorKind::Join(spec) if let Some(interval) = spec.interval => {
             Box::new(IntervalJoinOperator::new(spec, interval, (input(0)?, input(1)?), output, max_parallelism)?)
         }
         OperatorKind::Join(spec) => {
-            Box::new(RegularJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?)
+            Box::new(RegularJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?.with_facts(facts))
         }
-        OperatorKind::WindowJoin(spec) => {
-            Box::new(WindowJoinOperator::new(spec, input(0)?, input(1)?, max_parallelism, key_groups)?)
-        }
+        OperatorKind::WindowJoin(spec) => Box::new(
+            WindowJoinOperator::new(spec, input(0)?, input(1)?, max_parallelism, key_groups)?.with_facts(facts),
+        ),
         #[cfg(feature = "vision")]
         OperatorKind::Track(spec) => Box::new(track::TrackOperator::new(spec, input(0)?, output, max_parallelism)?),
         #[cfg(feature = "vision")]

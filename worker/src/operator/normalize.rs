@@ -13,7 +13,7 @@ use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::unavailable_values::fill_unavailable_values;
-use super::{DownstreamState, OperatorContext, StreamOperator, key_types};
+use super::{DownstreamState, OperatorContext, PlanFacts, StreamOperator, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
@@ -92,6 +92,11 @@ impl NormalizeOperator {
             downstream: DownstreamState::default(),
             unmatched_retractions: 0,
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        self.downstream = facts.downstream;
+        self
     }
 
     /// Stores a key's new row, which is the encoding of the batch's row at `index`, and appends the resulting changes.
@@ -205,10 +210,6 @@ impl StreamOperator for NormalizeOperator {
         let mut columns = self.format.decode(changes.iter().map(|(_, row)| &**row), CANNOT_NORMALIZE)?;
         columns.push(Arc::new(Int8Array::from_iter_values(changes.iter().map(|(kind, _)| *kind as i8))));
         context.emit(&self.schema, columns, CANNOT_NORMALIZE)
-    }
-
-    fn set_downstream(&mut self, downstream: DownstreamState) {
-        self.downstream = downstream;
     }
 
     fn report_metrics(&self, metrics: &OperatorMetrics) {

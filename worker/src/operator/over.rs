@@ -26,12 +26,12 @@ mod tests;
 pub use by_value::NonTimeOverOperator;
 
 use super::batches::gather_rows;
-use super::percentiles::{ColumnFractions, PercentileFractions};
+use super::percentiles::PercentileFractions;
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeyedState};
 use super::timed_batch::TimedBatch;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, PlanFacts, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
@@ -112,6 +112,18 @@ impl OverWindowOperator {
             newest_emitted_ms: i64::MIN,
             untimely: UntimelyRowCounts::default(),
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        let first_result_column = self.output.fields().len() - self.plan.calls.len();
+        let values = &mut self.state.values;
+
+        values.fractions.clear();
+        for frame in &values.frames {
+            let mut columns = frame.calls.iter().map(|call| first_result_column + call);
+            values.fractions.push(PercentileFractions::new(&mut columns, facts.percentile_fractions));
+        }
+        self
     }
 
     #[inline(always)]
@@ -201,6 +213,17 @@ impl OverWindowOperator {
             self.state.values.complete_until_ms = self.watermark;
         }
     }
+
+    fn needs_clock_ticks(&self) -> bool {
+        if self.state.needs_clock_ticks() {
+            return true;
+        }
+        if self.state.values.retention == OverKeyRetention::Never {
+            return false;
+        }
+        // Watermarks remove expired keys only from memory, and only in event time.
+        self.state.keys().may_have_keys_only_on_disk() || self.plan.time == TimeDomain::Processing
+    }
 }
 
 impl StreamOperator for OverWindowOperator {
@@ -240,19 +263,13 @@ impl StreamOperator for OverWindowOperator {
         Ok(())
     }
 
-    fn set_percentile_fractions(&mut self, column_fractions: &ColumnFractions<'_>) {
-        let first_result_column = self.output.fields().len() - self.plan.calls.len();
-        let values = &mut self.state.values;
-
-        values.fractions.clear();
-        for frame in &values.frames {
-            let mut columns = frame.calls.iter().map(|call| first_result_column + call);
-            values.fractions.push(PercentileFractions::new(&mut columns, column_fractions));
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            oldest_buffered_ms: self.state.values.earliest_due_ms(),
+            needs_clock_ticks: self.needs_clock_ticks(),
+            untimely: self.untimely,
+            ..TimeStatus::default()
         }
-    }
-
-    fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.state.values.earliest_due_ms()
     }
 
     fn on_input_caught_up(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -270,17 +287,6 @@ impl StreamOperator for OverWindowOperator {
             self.state.sweep_expired_entries(SWEEP_INTERVAL_MS, context.store)?;
         }
         self.state.on_clock(context.now_ms, context.store)
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        if self.state.needs_clock_ticks() {
-            return true;
-        }
-        if self.state.values.retention == OverKeyRetention::Never {
-            return false;
-        }
-        // Watermarks remove expired keys only from memory, and only in event time.
-        self.state.keys().may_have_keys_only_on_disk() || self.plan.time == TimeDomain::Processing
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
@@ -335,10 +341,6 @@ impl StreamOperator for OverWindowOperator {
 
     fn memory_bytes(&self) -> usize {
         self.state.memory_bytes()
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }
 

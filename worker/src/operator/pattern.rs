@@ -28,7 +28,7 @@ use super::keyed::{KeyedEntryState, decode_entry};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::window_assign::read_timestamps_as_ms;
-use super::{DownstreamState, OperatorContext, StreamOperator, key_types};
+use super::{OperatorContext, PlanFacts, StreamOperator, TimeStatus, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
@@ -84,6 +84,12 @@ impl MatchRecognizeOperator {
             pending_matches: PendingMatches::new(plan, input)?,
             held_matches: None,
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        let holds_watermark = facts.downstream.awaits_results && self.plan.time != TimeDomain::Processing;
+        self.held_matches = holds_watermark.then(HeldMatches::new);
+        self
     }
 
     /// Runs `update` on a key's state, adds the matches that it returns to the pending ones, and records the time of
@@ -173,6 +179,10 @@ impl MatchRecognizeOperator {
         }
         Ok(())
     }
+
+    fn needs_clock_ticks(&self) -> bool {
+        self.plan.time == TimeDomain::Processing && self.plan.within_ms.is_some()
+    }
 }
 
 impl StreamOperator for MatchRecognizeOperator {
@@ -232,13 +242,13 @@ impl StreamOperator for MatchRecognizeOperator {
         }
     }
 
-    fn watermark_limit(&self) -> i64 {
-        self.held_matches.as_ref().map_or(i64::MAX, |held| held.watermark)
-    }
-
-    fn set_downstream(&mut self, downstream: DownstreamState) {
-        let holds_watermark = downstream.awaits_results && self.plan.time != TimeDomain::Processing;
-        self.held_matches = holds_watermark.then(HeldMatches::new);
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            watermark_limit: self.held_matches.as_ref().map_or(i64::MAX, |held| held.watermark),
+            has_processing_timers: self.needs_clock_ticks(),
+            needs_clock_ticks: self.needs_clock_ticks(),
+            ..TimeStatus::default()
+        }
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -248,14 +258,6 @@ impl StreamOperator for MatchRecognizeOperator {
         } else {
             Ok(())
         }
-    }
-
-    fn has_processing_timers(&self) -> bool {
-        self.needs_clock_ticks()
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        self.plan.time == TimeDomain::Processing && self.plan.within_ms.is_some()
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {

@@ -23,7 +23,7 @@ use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::time_segments::{SegmentLimits, SegmentStore};
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{NewestResult, OperatorContext, RestoredTime, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::RowSelection;
@@ -263,6 +263,18 @@ impl ProcessOperator {
         self.newest_ms = self.newest_ms.max(take_i64(&mut fields)?);
         Ok(frontier_ms)
     }
+
+    fn next_watermark_step(&self) -> Option<i64> {
+        Some(self.oldest_buffered_ms()?.max(self.completed_ms).saturating_add(self.step_ms))
+    }
+
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        if self.uses_event_time() { self.state.earliest_timer_ms() } else { None }
+    }
+
+    fn has_processing_timers(&self) -> bool {
+        self.uses_processing_time() && self.state.earliest_timer_ms().is_some()
+    }
 }
 
 impl StreamOperator for ProcessOperator {
@@ -293,8 +305,24 @@ impl StreamOperator for ProcessOperator {
         }
     }
 
-    fn next_watermark_step(&self) -> Option<i64> {
-        Some(self.oldest_buffered_ms()?.max(self.completed_ms).saturating_add(self.step_ms))
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            next_watermark_step: self.next_watermark_step(),
+            oldest_buffered_ms: self.oldest_buffered_ms(),
+            // A periodic timer never lets an idle operator finish, so it advances the watermark for the other inputs downstream.
+            windows_closed_until_ms: self.runner.clock.last_repeat_ms,
+            newest_result: NewestResult::AtLeastInput(if self.uses_event_time() {
+                self.runner.output.newest_ms
+            } else {
+                i64::MIN
+            }),
+            needs_clock_ticks: self.has_processing_timers(),
+            has_processing_timers: self.has_processing_timers(),
+            // Only a backlog is recorded: its watermark has not reached the operators downstream.
+            watermark_to_store: self.has_backlog().then_some(self.frontier_ms),
+            untimely: self.untimely,
+            ..TimeStatus::default()
+        }
     }
 
     fn on_watermark(&mut self, watermark: i64, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -329,46 +357,20 @@ impl StreamOperator for ProcessOperator {
         self.oldest_buffered_ms().is_some_and(|due_ms| due_ms <= time.saturating_add(1))
     }
 
-    fn oldest_buffered_ms(&self) -> Option<i64> {
-        if self.uses_event_time() { self.state.earliest_timer_ms() } else { None }
-    }
-
-    /// A periodic timer never lets an idle operator finish, so it advances the watermark for the other inputs downstream.
-    fn windows_closed_until_ms(&self) -> Option<i64> {
-        self.runner.clock.last_repeat_ms
-    }
-
-    fn newest_result_ms(&self, input_ms: i64) -> Option<i64> {
-        Some(if self.uses_event_time() { input_ms.max(self.runner.output.newest_ms) } else { input_ms })
-    }
-
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
         self.fire_processing_timers(context)?;
         self.state.on_clock(context.now_ms, context.store)
     }
 
-    fn needs_clock_ticks(&self) -> bool {
-        self.has_processing_timers() || self.state.needs_clock_ticks()
-    }
+    fn restore_time(&mut self, restored: RestoredTime) {
+        if restored.watermark.is_some() {
+            self.completed_ms = i64::MIN;
+        }
 
-    fn has_processing_timers(&self) -> bool {
-        self.uses_processing_time() && self.state.earliest_timer_ms().is_some()
-    }
-
-    fn rewind_to_clock(&mut self, now_ms: i64) {
-        if self.frontier_ms > now_ms {
+        if restored.clock_ms.is_some_and(|now_ms| self.frontier_ms > now_ms) {
             self.frontier_ms = i64::MIN;
             self.completed_ms = i64::MIN;
         }
-    }
-
-    /// Only a backlog is recorded: its watermark has not reached the operators downstream.
-    fn snapshot_watermark(&self) -> Option<i64> {
-        self.has_backlog().then_some(self.frontier_ms)
-    }
-
-    fn restore_watermark(&mut self, _watermark: i64) {
-        self.completed_ms = i64::MIN;
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -425,9 +427,5 @@ impl StreamOperator for ProcessOperator {
 
     fn report_metrics(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::TimeJumps, self.runner.clock.jump_count);
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }

@@ -13,13 +13,12 @@ use super::row_format::RowFormat;
 use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, TimeJumps, build_timestamp_column};
 use super::state::AnyKeyedState;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, PlanFacts, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
-use crate::time::IdleEventTime;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, RecordBatch};
@@ -71,6 +70,11 @@ impl ResampleOperator {
             untimely: UntimelyRowCounts::default(),
             plan: plan.clone(),
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        self.progress.idle_clock = facts.idle_time;
+        self
     }
 
     /// Emits the rows of all sample points up to this time.
@@ -213,16 +217,17 @@ impl StreamOperator for ResampleOperator {
         self.jumps.record_input_complete_until(watermark);
     }
 
-    fn next_watermark_step(&self) -> Option<i64> {
-        self.state.earliest_timer_ms().map(|due_ms| due_ms.saturating_add(self.plan.delay_ms()))
-    }
-
-    fn watermark_delay_ms(&self) -> u64 {
-        self.plan.delay_ms().unsigned_abs()
-    }
-
-    fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
-        self.progress.idle_clock = idle_clock;
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            next_watermark_step: self
+                .state
+                .earliest_timer_ms()
+                .map(|due_ms| due_ms.saturating_add(self.plan.delay_ms())),
+            watermark_delay_ms: self.plan.delay_ms().unsigned_abs(),
+            needs_clock_ticks: self.progress.idle_clock.is_idle(),
+            untimely: self.untimely,
+            ..TimeStatus::default()
+        }
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
@@ -234,10 +239,6 @@ impl StreamOperator for ResampleOperator {
             self.emit_until(time.saturating_sub(self.plan.delay_ms()), context)?;
         }
         Ok(())
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        self.progress.idle_clock.is_idle()
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -257,9 +258,5 @@ impl StreamOperator for ResampleOperator {
         self.progress.restore(blobs).ok_or_else(|| self.state.unknown_format_error())?;
         let is_fresh_start = blobs.is_empty();
         self.state.restore(store, is_fresh_start)
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }

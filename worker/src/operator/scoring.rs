@@ -4,7 +4,7 @@
 //! at once. No batch is pending across a watermark or a barrier, so none is part of a checkpoint, and each is finished with the
 //! model version that started it.
 
-use super::{OperatorContext, StreamOperator};
+use super::{OperatorContext, StreamOperator, TimeStatus};
 use crate::error::Result;
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
@@ -98,20 +98,14 @@ impl<S: BatchScorer> StreamOperator for ScoringOperator<S> {
         self.emit_batches(0, context)
     }
 
-    fn on_end(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
-        self.emit_batches(0, context)
-    }
-
-    fn has_pending_results(&self) -> bool {
-        !self.pending.is_empty()
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        self.has_pending_results()
-    }
-
-    fn has_processing_timers(&self) -> bool {
-        self.has_pending_results()
+    fn time_status(&self) -> TimeStatus {
+        let has_pending_results = !self.pending.is_empty();
+        TimeStatus {
+            has_pending_results,
+            needs_clock_ticks: has_pending_results,
+            has_processing_timers: has_pending_results,
+            ..TimeStatus::default()
+        }
     }
 
     fn on_model_generation(&mut self, generation: u32) -> Result<()> {
@@ -183,13 +177,12 @@ mod tests {
     }
 
     #[test]
-    fn no_batch_is_pending_across_a_barrier_a_watermark_or_the_end() {
+    fn no_batch_is_pending_across_a_barrier_or_a_watermark() {
         type Event = fn(&mut ScoringOperator<SlowScorer>, &mut OperatorContext<'_>) -> Result<()>;
-        let events: [Event; 4] = [
+        let events: [Event; 3] = [
             |operator, context| operator.before_barrier(context),
             |operator, context| operator.on_watermark(1, context),
             |operator, context| operator.on_input_caught_up(1, context),
-            |operator, context| operator.on_end(context),
         ];
 
         for event in events {
@@ -197,10 +190,10 @@ mod tests {
             let mut env = OperatorTestEnv::new(StateStoreKind::Memory);
             push_rows(operator, 10);
             operator.on_clock(&mut env.scope()).unwrap();
-            assert!(operator.has_pending_results() && operator.needs_clock_ticks());
+            assert!(operator.time_status().has_pending_results && operator.time_status().needs_clock_ticks);
 
             event(operator, &mut env.scope()).unwrap();
-            assert_eq!((&operator.scorer.0[..], operator.has_pending_results()), (&[10][..], false));
+            assert_eq!((&operator.scorer.0[..], operator.time_status().has_pending_results), (&[10][..], false));
         }
     }
 }

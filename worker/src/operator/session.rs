@@ -11,7 +11,9 @@
 
 use super::state::{AnyKeyedState, ChunkedStoreScan, KeyedState};
 use super::window_aggregate::timestamp_units_per_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{
+    NewestResult, OperatorContext, PlanFacts, RestoredTime, StreamOperator, TimeStatus, UntimelyRowCounts, key_types,
+};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::{RowSelection, as_i64};
@@ -56,7 +58,7 @@ pub struct SessionWindowOperator {
     /// The latest end of a session that has fired.
     last_fired_end: Option<i64>,
     untimely: UntimelyRowCounts,
-    /// See [`StreamOperator::count_only_late_partial_results`].
+    /// See [`PlanFacts::partial_result_column`].
     partial_result_column: Option<usize>,
     /// For each row of the current batch, its key's slot (index in memory). This buffer and the next are reused.
     key_slots: Vec<u32>,
@@ -96,6 +98,12 @@ impl SessionWindowOperator {
             key_slots: Vec::new(),
             time_buffer: Vec::new(),
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        self.idle_clock = facts.idle_time;
+        self.partial_result_column = facts.partial_result_column;
+        self
     }
 
     fn uses_processing_time(&self) -> bool {
@@ -349,20 +357,19 @@ impl StreamOperator for SessionWindowOperator {
         Ok(())
     }
 
-    fn oldest_buffered_ms(&self) -> Option<i64> {
-        if self.uses_processing_time() { None } else { self.state.values.find_first_timer() }
-    }
-
-    fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
-        self.last_fired_end.map(|end| end - 1)
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            oldest_buffered_ms: if self.uses_processing_time() { None } else { self.state.values.find_first_timer() },
+            newest_result: NewestResult::At(self.last_fired_end.map(|end| end - 1)),
+            has_processing_timers: self.uses_processing_time(),
+            needs_clock_ticks: self.uses_processing_time() || self.idle_clock.is_idle(),
+            untimely: self.untimely,
+            ..TimeStatus::default()
+        }
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
         self.idle_clock.begin_idle_period(if self.uses_processing_time() { None } else { since_ms });
-    }
-
-    fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
-        self.idle_clock = idle_clock;
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -378,14 +385,6 @@ impl StreamOperator for SessionWindowOperator {
             self.fire_ended_sessions(time, context)?;
         }
         Ok(())
-    }
-
-    fn has_processing_timers(&self) -> bool {
-        self.uses_processing_time()
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        self.uses_processing_time() || self.idle_clock.is_idle()
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
@@ -435,19 +434,11 @@ impl StreamOperator for SessionWindowOperator {
         self.state.memory_bytes() + self.fired_key_slots.len() * DELETE_BYTES
     }
 
-    /// Discards a restored watermark that lies in the future, which would make all new rows late.
-    fn rewind_to_clock(&mut self, now_ms: i64) {
-        if ef_proto::clock::is_ahead(self.watermark, now_ms) {
+    fn restore_time(&mut self, restored: RestoredTime) {
+        // Discards a restored watermark that lies in the future, which would make all new rows late.
+        if restored.clock_ms.is_some_and(|now_ms| ef_proto::clock::is_ahead(self.watermark, now_ms)) {
             self.watermark = i64::MIN;
         }
-    }
-
-    fn count_only_late_partial_results(&mut self, column: usize) {
-        self.partial_result_column = Some(column);
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }
 

@@ -2,7 +2,7 @@
 //! operator has its task delay the watermark by a fixed time. Rows pass through unchanged.
 
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator};
+use super::{NewestResult, OperatorContext, RestoredTime, StreamOperator, TimeStatus};
 use crate::error::Result;
 use arrow_array::RecordBatch;
 use ef_proto::plan::SetEventTime;
@@ -36,19 +36,18 @@ impl StreamOperator for SetEventTimeOperator {
         context.out.emit(batch)
     }
 
-    fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
-        self.newest_ms
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            newest_result: NewestResult::At(self.newest_ms),
+            watermark_to_store: self.newest_ms,
+            watermark_delay_ms: self.plan.delay_ms.unsigned_abs(),
+            ..TimeStatus::default()
+        }
     }
 
-    fn snapshot_watermark(&self) -> Option<i64> {
-        self.newest_ms
-    }
-
-    fn restore_watermark(&mut self, watermark: i64) {
-        self.newest_ms = Some(watermark);
-    }
-
-    fn watermark_delay_ms(&self) -> u64 {
-        self.plan.delay_ms.unsigned_abs()
+    fn restore_time(&mut self, restored: RestoredTime) {
+        if let Some(watermark) = restored.watermark {
+            self.newest_ms = Some(watermark);
+        }
     }
 }

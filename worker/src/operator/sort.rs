@@ -303,7 +303,7 @@ mod tests {
 
         let mut stopped = SortOperator::new(&plan, &schema, &schema).unwrap();
         stopped.on_batch(0, batch.clone(), &mut env.scope()).unwrap();
-        stopped.on_end(&mut env.scope()).unwrap();
+        stopped.before_barrier(&mut env.scope()).unwrap();
         assert!(env.sink.main.is_empty(), "the input is not complete");
         assert_eq!(stopped.snapshot(&mut env.store).unwrap(), [1]);
         let entry = (vec![0, 0, 1, 0x7a, 1, 0x85, 2, 0, 0, 0], vec![2, 0, 0, 0, 0, 0, 0, 0]);
@@ -313,7 +313,7 @@ mod tests {
         assert!(resumed.restore(&mut env.store, &[vec![2]]).is_err());
         resumed.restore(&mut env.store, &[vec![1]]).unwrap();
         resumed.on_watermark(END_OF_TIME, &mut env.scope()).unwrap();
-        resumed.on_end(&mut env.scope()).unwrap();
+        resumed.before_barrier(&mut env.scope()).unwrap();
         assert_eq!(env.sink.main, [batch]);
     }
 }

@@ -16,7 +16,7 @@ use super::state::AnyKeyedState;
 use super::time_order;
 use super::unavailable_values::fill_unavailable_values;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, RestoredTime, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
 use crate::keys::RowSelection;
@@ -298,20 +298,23 @@ impl StreamOperator for TemporalJoinOperator {
         self.join_buffered_rows(self.watermark, context)
     }
 
-    fn oldest_buffered_ms(&self) -> Option<i64> {
-        self.state.earliest_timer_ms()
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            oldest_buffered_ms: self.state.earliest_timer_ms(),
+            watermark_to_store: Some(self.watermark),
+            untimely: self.untimely,
+            ..TimeStatus::default()
+        }
     }
 
     fn on_input_caught_up(&mut self, time: i64, context: &mut OperatorContext<'_>) -> Result<()> {
         self.join_buffered_rows(time, context)
     }
 
-    fn snapshot_watermark(&self) -> Option<i64> {
-        Some(self.watermark)
-    }
-
-    fn restore_watermark(&mut self, watermark: i64) {
-        self.watermark = watermark;
+    fn restore_time(&mut self, restored: RestoredTime) {
+        if let Some(watermark) = restored.watermark {
+            self.watermark = watermark;
+        }
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -320,10 +323,6 @@ impl StreamOperator for TemporalJoinOperator {
 
     fn keyed_state_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }
 

@@ -16,13 +16,13 @@ use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, TimeJumps, bui
 use super::state::AnyKeyedState;
 use super::window_aggregate::slicer::WindowSlicer;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, PlanFacts, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
-use crate::time::{IdleEventTime, WindowTimeZone};
+use crate::time::WindowTimeZone;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, RecordBatch, UInt32Array, new_null_array};
@@ -80,6 +80,14 @@ impl TimeSeriesOperator {
             untimely: UntimelyRowCounts::default(),
             plan: plan.clone(),
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        self.progress.idle_clock = facts.idle_time;
+        if facts.forwards_readings_to_window {
+            self.downstream_windows = None;
+        }
+        self
     }
 
     /// Adds each row to the state of its key, or counts it if it is late or has no time. Returns the indexes of the late rows.
@@ -236,6 +244,13 @@ impl TimeSeriesOperator {
         }
         context.emit(&self.output, columns, "readings")
     }
+
+    fn next_watermark_step(&self) -> Option<i64> {
+        if !matches!(self.settings.periods, TimeSeriesPeriods::Slices(_)) {
+            return None;
+        }
+        self.state.earliest_timer_ms().map(|due_ms| due_ms.saturating_add(self.settings.delay_ms))
+    }
 }
 
 fn derive_settings(plan: &TimeSeriesPlan) -> Result<TimeSeriesSettings> {
@@ -333,19 +348,14 @@ impl StreamOperator for TimeSeriesOperator {
         self.jumps.record_input_complete_until(watermark);
     }
 
-    fn next_watermark_step(&self) -> Option<i64> {
-        if !matches!(self.settings.periods, TimeSeriesPeriods::Slices(_)) {
-            return None;
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            next_watermark_step: self.next_watermark_step(),
+            watermark_delay_ms: self.settings.delay_ms.unsigned_abs(),
+            needs_clock_ticks: self.progress.idle_clock.is_idle(),
+            untimely: self.untimely,
+            ..TimeStatus::default()
         }
-        self.state.earliest_timer_ms().map(|due_ms| due_ms + self.settings.delay_ms)
-    }
-
-    fn watermark_delay_ms(&self) -> u64 {
-        self.settings.delay_ms.unsigned_abs()
-    }
-
-    fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
-        self.progress.idle_clock = idle_clock;
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
@@ -357,10 +367,6 @@ impl StreamOperator for TimeSeriesOperator {
             self.advance_event_time(time, context)?;
         }
         self.state.on_clock(context.now_ms, context.store)
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        self.state.needs_clock_ticks() || self.progress.idle_clock.is_idle()
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -379,13 +385,5 @@ impl StreamOperator for TimeSeriesOperator {
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.progress.restore(blobs).ok_or_else(|| self.state.unknown_format_error())?;
         self.state.restore(store, blobs.is_empty())
-    }
-
-    fn count_all_late_readings(&mut self) {
-        self.downstream_windows = None;
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }

@@ -21,11 +21,10 @@ mod rows;
 pub use best_row::BestRowOperator;
 pub use rising::ranks_only_rise;
 
-use super::DownstreamState;
 use super::batches::{gather_rows, select_columns, take_retraction_flags};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, ChunkedStoreScan, KeySlots, KeyedState, KeyedValues};
-use super::{OperatorContext, StreamOperator, key_types};
+use super::{OperatorContext, PlanFacts, StreamOperator, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
@@ -164,6 +163,11 @@ impl TopNOperator {
             row_format: RowFormat::of(&input.fields[..data_columns]).invalid(|| CANNOT_SORT.into())?,
             plan: plan.clone(),
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        self.repeats_results = facts.downstream.expires;
+        self
     }
 
     /// Keeps only the top N of a changelog for which [`ranks_only_rise`] holds.
@@ -384,10 +388,6 @@ impl StreamOperator for TopNOperator {
         }
         self.state.remove_empty_keys();
         Ok(())
-    }
-
-    fn set_downstream(&mut self, downstream: DownstreamState) {
-        self.repeats_results = downstream.expires;
     }
 
     fn report_metrics(&self, metrics: &OperatorMetrics) {

@@ -11,7 +11,7 @@ use super::batches::{OUTPUT_BYTES, estimate_row_bytes, gather_rows};
 use super::keyed::{KeyedEntryState, KeyedStateEntry};
 use super::state::AnyKeyedState;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
@@ -285,8 +285,8 @@ impl StreamOperator for TrackOperator {
         Some(&mut self.cameras)
     }
 
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus { untimely: self.untimely, ..TimeStatus::default() }
     }
 
     fn report_metrics(&self, metrics: &OperatorMetrics) {

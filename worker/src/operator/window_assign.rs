@@ -6,7 +6,7 @@
 //! the same window, whose rows are then reordered. If that matters downstream, rows are copied instead: a0 a1 b0 b1.
 
 use super::batches::gather_rows;
-use super::{DownstreamState, OperatorContext, StreamOperator, UntimelyRowCounts};
+use super::{OperatorContext, PlanFacts, StreamOperator, TimeStatus, UntimelyRowCounts};
 use crate::error::{Error, Result};
 use crate::time::WindowTimeZone;
 use arrow_array::cast::AsArray;
@@ -128,6 +128,11 @@ impl WindowAssignOperator {
         })
     }
 
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        self.keeps_order = facts.downstream.reads_order && max_windows_per_row(self.windows) > 1;
+        self
+    }
+
     /// Sets `times` to each row's time in the windows' time zone, and counts the rows that have none.
     fn read_local_times(&mut self, batch: &RecordBatch, now_ms: i64) -> Result<()> {
         match self.time {
@@ -210,12 +215,8 @@ impl WindowAssignOperator {
 }
 
 impl StreamOperator for WindowAssignOperator {
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
-    }
-
-    fn set_downstream(&mut self, downstream: DownstreamState) {
-        self.keeps_order = downstream.reads_order && max_windows_per_row(self.windows) > 1;
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus { untimely: self.untimely, ..TimeStatus::default() }
     }
 
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -300,7 +301,7 @@ mod tests {
         );
         let mut rows = feed(&mut operator, batch.expect("columns fit"));
         rows.0.sort();
-        (rows.0, operator.untimely_row_counts().null_time_rows)
+        (rows.0, operator.time_status().untimely.null_time_rows)
     }
 
     /// Finds every window that contains `ts` by brute force.

@@ -7,7 +7,7 @@
 //! joined once, in order of window end, and dropped. Rows for a window that has fired are counted as late. Spilled
 //! state is read back in blocks of one key group, so a window may be larger than memory.
 
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts};
+use super::{OperatorContext, PlanFacts, RestoredTime, StreamOperator, TimeStatus, UntimelyRowCounts};
 use crate::error::{Error, ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
 use crate::state::{CONTINUE_SCAN, KeyedStateStore, StateStoreKind};
@@ -119,6 +119,11 @@ impl WindowJoinOperator {
             pending_deletes: Vec::new(),
             rows_by_window: Vec::new(),
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        self.idle_time = facts.idle_time;
+        self
     }
 
     /// Buffers a batch whose rows belong to several windows. `starts` and `ends` are each row's window bounds.
@@ -295,6 +300,17 @@ impl WindowJoinOperator {
             );
         }
     }
+
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        // A window's end is exclusive, so it fires at the millisecond before.
+        self.windows.keys().next().map(|window| self.time_zone.local_to_instant(window.end_ms - 1))
+    }
+
+    fn windows_closed_until_ms(&self) -> Option<i64> {
+        // Add one to turn a window's last millisecond into its exclusive end.
+        (self.fired_until_local_ms > NO_WATERMARK)
+            .then(|| self.time_zone.local_to_instant(self.fired_until_local_ms).saturating_add(1))
+    }
 }
 
 impl StreamOperator for WindowJoinOperator {
@@ -318,15 +334,15 @@ impl StreamOperator for WindowJoinOperator {
         self.split_by_window_and_buffer(input, &batch, starts, ends)
     }
 
-    fn oldest_buffered_ms(&self) -> Option<i64> {
-        // A window's end is exclusive, so it fires at the millisecond before.
-        self.windows.keys().next().map(|window| self.time_zone.local_to_instant(window.end_ms - 1))
-    }
-
-    fn windows_closed_until_ms(&self) -> Option<i64> {
-        // Add one to turn a window's last millisecond into its exclusive end.
-        (self.fired_until_local_ms > NO_WATERMARK)
-            .then(|| self.time_zone.local_to_instant(self.fired_until_local_ms).saturating_add(1))
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            oldest_buffered_ms: self.oldest_buffered_ms(),
+            windows_closed_until_ms: self.windows_closed_until_ms(),
+            needs_clock_ticks: self.idle_time.is_idle(),
+            watermark_to_store: Some(self.input_watermark),
+            untimely: self.untimely,
+            ..TimeStatus::default()
+        }
     }
 
     fn may_hold_result_at(&self, _time: i64) -> bool {
@@ -342,14 +358,6 @@ impl StreamOperator for WindowJoinOperator {
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
         self.idle_time.begin_idle_period(since_ms);
-    }
-
-    fn set_idle_event_time(&mut self, idle_time: IdleEventTime) {
-        self.idle_time = idle_time;
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        self.idle_time.is_idle()
     }
 
     /// While the input is idle, fires the windows that have ended by the clock; later rows for them are late.
@@ -384,19 +392,15 @@ impl StreamOperator for WindowJoinOperator {
         Ok(())
     }
 
-    fn snapshot_watermark(&self) -> Option<i64> {
-        Some(self.input_watermark)
-    }
+    fn restore_time(&mut self, restored: RestoredTime) {
+        if let Some(watermark) = restored.watermark {
+            self.input_watermark = watermark;
+        }
 
-    fn rewind_to_clock(&mut self, now_ms: i64) {
-        if ef_proto::clock::is_ahead(self.input_watermark, now_ms) {
+        if restored.clock_ms.is_some_and(|now_ms| ef_proto::clock::is_ahead(self.input_watermark, now_ms)) {
             self.fired_until_local_ms = NO_WATERMARK;
             self.input_watermark = NO_WATERMARK;
         }
-    }
-
-    fn restore_watermark(&mut self, watermark: i64) {
-        self.input_watermark = watermark;
     }
 
     fn set_memory_share(&mut self, bytes: usize) {
@@ -420,10 +424,6 @@ impl StreamOperator for WindowJoinOperator {
             bytes += side.bytes + side.stored_chunks.len() * size_of::<(u16, u64)>() + size_of::<WindowJoinSide>();
         }
         bytes
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }
 

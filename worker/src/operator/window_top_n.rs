@@ -8,7 +8,7 @@ use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::window_assign::read_timestamps_as_ms;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::{OperatorContext, RestoredTime, StreamOperator, TimeStatus, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
@@ -189,12 +189,14 @@ impl StreamOperator for WindowTopNOperator {
         Ok(())
     }
 
-    fn snapshot_watermark(&self) -> Option<i64> {
-        Some(self.watermark)
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus { watermark_to_store: Some(self.watermark), untimely: self.untimely, ..TimeStatus::default() }
     }
 
-    fn restore_watermark(&mut self, watermark: i64) {
-        self.watermark = watermark;
+    fn restore_time(&mut self, restored: RestoredTime) {
+        if let Some(watermark) = restored.watermark {
+            self.watermark = watermark;
+        }
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {
@@ -209,10 +211,6 @@ impl StreamOperator for WindowTopNOperator {
         // The window is part of the key, so each key counts as one window.
         let StateSummary { keys, at_least, .. } = self.state.state_summary();
         Some(StateSummary { windows: keys, at_least, ..StateSummary::default() })
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }
 
@@ -285,7 +283,10 @@ mod tests {
         let expected = [[1, 10, 5, 1], [1, 20, 1, 1]].map(|row| row.map(TestValue::Int).to_vec());
         assert_eq!(rows_of(&world.sink.main), expected);
         assert_eq!(
-            (top.untimely_row_counts().late_rows, top.untimely_row_counts().first_late.map(|late| late.window_end_ms)),
+            (
+                top.time_status().untimely.late_rows,
+                top.time_status().untimely.first_late.map(|late| late.window_end_ms)
+            ),
             (1, Some(10))
         );
     }

@@ -22,7 +22,7 @@ use crate::connector::{RejectedRows, Sink};
 use crate::error::{Error, Result};
 use crate::exchange::InputGate;
 use crate::metrics::OperatorMetrics;
-use crate::operator::{BatchBudget, OperatorContext, StreamOperator, UntimelyRowCounts};
+use crate::operator::{BatchBudget, OperatorContext, StreamOperator, UntimelyRowCounts, needs_clock_ticks};
 use crate::state::KeyedStateStore;
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
@@ -287,7 +287,7 @@ impl TaskNode {
                 result.map_err(|e| self.exit_for_sink_error(e))?;
                 self.emit_rejected_rows(now_ms)
             }
-            OperatorOrSink::Operator(operator) if operator.needs_clock_ticks() => {
+            OperatorOrSink::Operator(operator) if needs_clock_ticks(operator.as_ref()) => {
                 self.call_operator(now_ms, |operator, context| operator.on_clock(context))?;
                 self.update_idle_status(now_ms)
             }
@@ -297,7 +297,8 @@ impl TaskNode {
 
     /// Whether the task must tick at its full rate even without input.
     pub fn needs_exact_ticks(&self) -> bool {
-        let has_timers = matches!(&self.body, OperatorOrSink::Operator(operator) if operator.has_processing_timers());
+        let has_timers =
+            matches!(&self.body, OperatorOrSink::Operator(operator) if operator.time_status().has_processing_timers);
         has_timers || self.epoch_to_commit.is_some() || matches!(self.phase, NodePhase::Draining(_))
     }
 
@@ -356,7 +357,7 @@ fn update_sink_metrics(sink: &dyn Sink, metrics: &OperatorMetrics) {
 
 fn update_operator_metrics(operator: &dyn StreamOperator, metrics: &OperatorMetrics) {
     operator.report_metrics(metrics);
-    let UntimelyRowCounts { late_rows, first_late, null_time_rows } = operator.untimely_row_counts();
+    let UntimelyRowCounts { late_rows, first_late, null_time_rows } = operator.time_status().untimely;
     metrics.set(Counter::LateRows, late_rows);
     metrics.set(Counter::NullTimeRows, null_time_rows);
     if let Some(first) = first_late {

@@ -6,25 +6,23 @@
 
 use super::TaskBuilder;
 use super::plan_analysis::{
-    describe_downstream, disables_periodic_checkpoints, find_partial_result_column, forwards_readings_to_window,
-    must_announce_newest_result_time, plan_idle_release, receives_only_repeats_as_updates, takes_time_from_wall_clock,
+    derive_facts, must_announce_newest_result_time, plan_idle_release, takes_time_from_wall_clock,
 };
 use super::sources::feeds_broadcast_table;
 use crate::agent::wiring::input_schemas;
 use crate::connector::{self, CommitPermit, SinkRestore};
 use crate::error::{Error, ErrorCode, Result};
-use crate::operator::FailedRows;
 use crate::operator::group_aggregate::{create_blob_after_finish, has_dropped_groups};
-use crate::operator::top_n::{TopNOperator, count_stored_rows, ranks_only_rise};
-use crate::operator::{self, StateMigration, StreamOperator, lookup_join::LookupJoinOperator};
+use crate::operator::percentiles::find_percentile_fractions_read;
+use crate::operator::top_n::count_stored_rows;
+use crate::operator::{self, PlanFacts, RestoredTime, StateMigration, StreamOperator, lookup_join::LookupJoinOperator};
 use crate::state::{DownloadedState, KeyedStateStore, rewrite_entries};
 use crate::task::{OperatorOrSink, TaskNode, create_result_reporter};
-use crate::time::IdleEventTime;
 use ef_proto::clock::is_ahead;
 use ef_proto::features::{CLUSTER, Feature, PROCESS_FUNCTIONS};
-use ef_proto::ids::{OperatorId, SubtaskId};
+use ef_proto::ids::SubtaskId;
 use ef_proto::keys::range_of;
-use ef_proto::plan::{EdgeOutput, LookupJoin, OperatorKind, PlanOperator, Sink};
+use ef_proto::plan::{LookupJoin, OperatorKind, PlanOperator, Sink};
 use ef_proto::schema::Schema;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -48,23 +46,27 @@ impl<'a> TaskBuilder<'a> {
         let body = if let OperatorKind::Sink(sink) = &op.kind {
             OperatorOrSink::Sink(self.open_sink(op, sink, subtask, &blobs).map_err(|e| prefix_operator_name(op, e))?)
         } else {
-            let mut operator = self.create_operator(op, subtask, &inputs).map_err(|e| prefix_operator_name(op, e))?;
-            let stateful_operators_upstream = self.plan.states_before(op.id);
-            let idle_time = IdleEventTime::new(stateful_operators_upstream, self.plan.feeds_state(op.id));
-            operator.set_idle_event_time(idle_time);
             let is_restored = !blobs.is_empty();
-            self.configure_operator(op, operator.as_mut(), is_restored);
+            let migration = self.plan_state_migration(op).map_err(|e| prefix_operator_name(op, e))?;
+            let plan = self.plan;
+            let percentile_fractions = |column| find_percentile_fractions_read(plan, op.id, column);
+            let facts = PlanFacts {
+                percentile_fractions: &percentile_fractions,
+                stored_key_order: migration.as_ref().map_or(&[], |(_, key_order)| key_order),
+                ..derive_facts(plan, op, is_restored)
+            };
+            let mut operator =
+                self.create_operator(op, subtask, &inputs, &facts).map_err(|e| prefix_operator_name(op, e))?;
 
             if op.kind.has_state() {
-                idle_release = plan_idle_release(self.plan, op, idle_time);
-                store = self.restore_state_store(op, subtask, operator.as_mut())?;
+                idle_release = plan_idle_release(plan, op, facts.idle_time);
+                store = self.restore_state_store(op, subtask, migration.map(|(migration, _)| migration))?;
             }
             if CLUSTER && is_restored && matches!(&op.kind, OperatorKind::TopN(top) if top.is_plain_limit()) {
                 restored_limit_rows = count_stored_rows(store.as_mut()).map_err(|e| prefix_operator_name(op, e))?;
             }
 
             self.restore_operator(op, operator.as_mut(), store.as_mut(), blobs)?;
-            self.route_failed_rows_to_error_table(op, operator.as_mut(), &inputs);
             OperatorOrSink::Operator(operator)
         };
 
@@ -142,6 +144,7 @@ impl<'a> TaskBuilder<'a> {
         op: &PlanOperator,
         subtask: SubtaskId,
         inputs: &[Schema],
+        facts: &PlanFacts<'_>,
     ) -> Result<Box<dyn StreamOperator>> {
         let max_parallelism = self.plan.max_parallelism;
 
@@ -163,14 +166,9 @@ impl<'a> TaskBuilder<'a> {
                 self.stall_reasons.insert(subtask, stall_reasons);
                 operator
             }
-            // A cheaper Top-N suffices if updates can only improve a row's rank.
-            OperatorKind::TopN(spec) if Feature::Ranks.is_built() && ranks_only_rise(self.plan, op.id, spec) => {
-                let top_n = TopNOperator::new(spec, &inputs[0], &op.schema, max_parallelism)?;
-                Ok(Box::new(top_n.with_rising_ranks()))
-            }
             kind => {
                 let key_groups = range_of(subtask.index, op.parallelism, max_parallelism);
-                operator::build(kind, inputs, &op.schema, max_parallelism, key_groups)
+                operator::build(kind, inputs, &op.schema, max_parallelism, key_groups, facts)
             }
         }
     }
@@ -196,48 +194,16 @@ impl<'a> TaskBuilder<'a> {
         Ok(Box::new(LookupJoinOperator::new(&resolved, input, &op.schema, table, self.plan.max_parallelism)?))
     }
 
-    /// Passes an operator what it must know about its inputs and about the operators downstream.
-    fn configure_operator(&self, op: &PlanOperator, operator: &mut dyn StreamOperator, is_restored: bool) {
-        // A bounded input may have ended in an earlier run, and reports that again only later.
-        if op.kind.has_state() && is_restored {
-            for edge in self.plan.inputs_of(op.id).filter(|edge| self.plan.is_bounded(edge.from)) {
-                operator.set_input_bounded(edge.input);
-            }
-        }
-
-        if op.kind.has_state() || matches!(op.kind, OperatorKind::WindowAssign(_)) {
-            operator.set_downstream(describe_downstream(self.plan, op));
-        }
-        if receives_only_repeats_as_updates(self.plan, op) {
-            operator.treat_updates_as_repeats();
-        }
-        if Feature::Joins.is_built() && op.kind.shared_input().is_some() && disables_periodic_checkpoints(self.plan) {
-            operator.expect_no_periodic_barriers();
-        }
-        operator.set_percentile_fractions(&|column| {
-            operator::percentiles::find_percentile_fractions_read(self.plan, op.id, column)
-        });
-
-        if Feature::Readings.is_built() {
-            if forwards_readings_to_window(self.plan, op) {
-                operator.count_all_late_readings();
-            } else if let Some(column) = find_partial_result_column(self.plan, op) {
-                operator.count_only_late_partial_results(column);
-            }
-        }
-    }
-
     fn restore_state_store(
         &mut self,
         op: &PlanOperator,
         subtask: SubtaskId,
-        operator: &mut dyn StreamOperator,
+        migration: Option<StateMigration>,
     ) -> Result<Box<dyn KeyedStateStore>> {
         let key_groups = range_of(subtask.index, op.parallelism, self.plan.max_parallelism);
         let downloaded = self.downloaded_states.remove(&subtask).unwrap_or_default();
-        let migrated = self
-            .migrate_state(op, subtask, &key_groups, downloaded, operator)
-            .map_err(|e| prefix_operator_name(op, e))?;
+        let migrated =
+            self.migrate_state(subtask, &key_groups, downloaded, migration).map_err(|e| prefix_operator_name(op, e))?;
         let store = self.stores.create_store(subtask, key_groups, migrated).map_err(|e| prefix_operator_name(op, e))?;
 
         match &self.context.stand_ins {
@@ -260,24 +226,18 @@ impl<'a> TaskBuilder<'a> {
         // Skip empty checkpoint blobs, which come from subtasks that had already finished.
         blobs.retain(|blob| !blob.is_empty());
         operator.restore(store, &blobs).map_err(|e| prefix_operator_name(op, e))?;
-        self.restore_operator_watermark(op, operator);
+        operator.restore_time(self.find_restored_time(op));
         Ok(())
     }
 
-    /// Restores the checkpointed watermark, unless it was read from a clock that has since been set back.
-    fn restore_operator_watermark(&self, op: &PlanOperator, operator: &mut dyn StreamOperator) {
-        let watermark = self.find_restored_operator_watermark(op);
+    /// The checkpointed watermark does not count if it was read from a clock that has since been set back.
+    fn find_restored_time(&self, op: &PlanOperator) -> RestoredTime {
         let follows_clock = op.kind.has_state() && takes_time_from_wall_clock(self.plan, op);
-        if follows_clock {
-            let now_ms = (self.context.clock)();
-            if let Some(watermark) = watermark
-                && !is_ahead(watermark, now_ms)
-            {
-                operator.restore_watermark(watermark);
-            }
-            operator.rewind_to_clock(now_ms);
-        } else if let Some(watermark) = watermark {
-            operator.restore_watermark(watermark);
+        let clock_ms = follows_clock.then(|| (self.context.clock)());
+        let watermark = self.find_restored_operator_watermark(op);
+        RestoredTime {
+            watermark: watermark.filter(|watermark| !clock_ms.is_some_and(|now_ms| is_ahead(*watermark, now_ms))),
+            clock_ms,
         }
     }
 
@@ -293,43 +253,23 @@ impl<'a> TaskBuilder<'a> {
         }
     }
 
-    /// Does nothing unless the operator has an error output.
-    fn route_failed_rows_to_error_table(
-        &self,
-        op: &PlanOperator,
-        operator: &mut dyn StreamOperator,
-        inputs: &[Schema],
-    ) {
-        if !self.has_error_output(op.id) {
-            return;
-        }
-
-        // The error table belongs to a source table upstream, so failed rows are listed under that table's name.
-        let origin_name = match self.plan.list_sources_of(op.id).find(|(id, _)| self.has_error_output(*id)) {
-            Some((_, source)) => &source.table,
-            None => &op.name,
+    /// How to convert the state that an operator inherits when its job's SQL is changed, and the stored order of its keys.
+    fn plan_state_migration(&self, op: &PlanOperator) -> Result<Option<(StateMigration, Vec<usize>)>> {
+        let Some(origin) = self.state_transfer.find_origin(op.id).filter(|_| op.kind.has_state()) else {
+            return Ok(None);
         };
-        operator.divert_failed_rows(FailedRows::new(origin_name, inputs));
+        let migration = StateMigration::new(op, origin, self.plan.max_parallelism)?;
+        Ok(migration.map(|migration| (migration, origin.key_order.clone())))
     }
 
-    fn has_error_output(&self, id: OperatorId) -> bool {
-        self.plan.outputs_of(id).any(|edge| edge.output == EdgeOutput::Errors)
-    }
-
-    /// Converts the state that an operator inherits when its job's SQL is changed to the new operator's format.
     fn migrate_state(
         &self,
-        op: &PlanOperator,
         subtask: SubtaskId,
         key_groups: &Range<u16>,
         restored: Vec<DownloadedState>,
-        operator: &mut dyn StreamOperator,
+        migration: Option<StateMigration>,
     ) -> Result<Vec<DownloadedState>> {
-        let Some(origin) = self.state_transfer.find_origin(op.id) else { return Ok(restored) };
-        let Some(mut migration) = StateMigration::new(op, origin, self.plan.max_parallelism)? else {
-            return Ok(restored);
-        };
-        operator.set_stored_key_order(&origin.key_order);
+        let Some(mut migration) = migration else { return Ok(restored) };
 
         let mut migrated = Vec::new();
         for old in restored {

@@ -4,14 +4,60 @@
 //! merge them with the rows of other sites. A *shared* input is the broadcast side of a join. An operator *fills gaps*
 //! if it generates rows for the intervals of a time series that have none.
 
-use crate::operator::DownstreamState;
+use crate::operator::top_n::ranks_only_rise;
+use crate::operator::{DownstreamState, PlanFacts};
 use crate::task::IdleRelease;
 use crate::time::IdleEventTime;
+use ef_proto::features::Feature;
+use ef_proto::ids::OperatorId;
 use ef_proto::job_config::JobConfig;
-use ef_proto::plan::{AggregateFunction, AggregationPhase, OperatorKind, Plan, PlanEdge, PlanOperator, TimeDomain};
+use ef_proto::plan::{
+    AggregateFunction, AggregationPhase, EdgeOutput, OperatorKind, Plan, PlanEdge, PlanOperator, TimeDomain,
+};
+
+pub(super) fn derive_facts<'a>(plan: &'a Plan, op: &'a PlanOperator, is_restored: bool) -> PlanFacts<'a> {
+    let mut facts = PlanFacts {
+        idle_time: IdleEventTime::new(plan.states_before(op.id), plan.feeds_state(op.id)),
+        updates_are_repeats: receives_only_repeats_as_updates(plan, op),
+        error_table: find_error_table(plan, op),
+        ..PlanFacts::default()
+    };
+
+    if op.kind.has_state() && is_restored {
+        let bounded = plan.inputs_of(op.id).filter(|edge| plan.is_bounded(edge.from));
+        facts.restored_bounded_inputs = bounded.map(|edge| edge.input).collect();
+    }
+    if op.kind.has_state() || matches!(op.kind, OperatorKind::WindowAssign(_)) {
+        facts.downstream = describe_downstream(plan, op);
+    }
+    if Feature::Ranks.is_built()
+        && let OperatorKind::TopN(top_n) = &op.kind
+    {
+        facts.ranks_only_rise = ranks_only_rise(plan, op.id, top_n);
+    }
+    if Feature::Joins.is_built() && op.kind.shared_input().is_some() {
+        facts.has_periodic_barriers = !disables_periodic_checkpoints(plan);
+    }
+    if Feature::Readings.is_built() {
+        facts.forwards_readings_to_window = forwards_readings_to_window(plan, op);
+        facts.partial_result_column = find_partial_result_column(plan, op);
+    }
+    facts
+}
+
+/// The error table belongs to a source table upstream, so failed rows are listed under that table's name.
+fn find_error_table<'a>(plan: &'a Plan, op: &'a PlanOperator) -> Option<&'a str> {
+    let has_error_output = |id: OperatorId| plan.outputs_of(id).any(|edge| edge.output == EdgeOutput::Errors);
+    if !has_error_output(op.id) {
+        return None;
+    }
+
+    let source = plan.list_sources_of(op.id).find(|(id, _)| has_error_output(*id));
+    Some(source.map_or(&op.name, |(_, source)| &source.table))
+}
 
 /// Whether the job has set its checkpoint interval to 0. That has no effect in a job with a bridge.
-pub(super) fn disables_periodic_checkpoints(plan: &Plan) -> bool {
+fn disables_periodic_checkpoints(plan: &Plan) -> bool {
     JobConfig::parse(&plan.config).is_ok_and(|config| config.checkpoints.interval_ms == Some(0))
         && !plan.operators.iter().any(|op| op.kind.is_bridge())
 }
@@ -32,7 +78,7 @@ pub(super) fn takes_time_from_wall_clock(plan: &Plan, op: &PlanOperator) -> bool
 
 /// Summarizes the operators downstream: whether some have state, whether it expires unless this operator refreshes it,
 /// whether they depend on the order of rows, and whether they can wait for results that this operator holds back.
-pub(super) fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
+fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
     let downstream = plan.downstream(op.id);
 
     // MATCH_RECOGNIZE may hold back the watermark for a pending match only if WITHIN or the end of input limits the
@@ -90,7 +136,7 @@ pub(super) fn must_drop_repeats(plan: &Plan, edge: &PlanEdge) -> bool {
 }
 
 /// Whether the operator's input has only inserts, apart from the repeated results of a `DISTINCT`.
-pub(super) fn receives_only_repeats_as_updates(plan: &Plan, op: &PlanOperator) -> bool {
+fn receives_only_repeats_as_updates(plan: &Plan, op: &PlanOperator) -> bool {
     matches!(op.kind, OperatorKind::GroupAggregate(_))
         && plan.inputs_of(op.id).any(|edge| accepts_repeats(plan, edge) && starts_with_distinct_repeats(plan, edge))
         && plan.inputs_of(op.id).all(|edge| plan.inserting().contains(&edge.from))
@@ -163,7 +209,7 @@ fn merges_watermarks(plan: &Plan, op: &PlanOperator) -> bool {
 }
 
 /// Whether `op` is a time-series operator whose readings reach a window aggregate of this plan that rejects late ones.
-pub(super) fn forwards_readings_to_window(plan: &Plan, op: &PlanOperator) -> bool {
+fn forwards_readings_to_window(plan: &Plan, op: &PlanOperator) -> bool {
     matches!(op.kind, OperatorKind::Figures(_))
         && plan.operators.iter().any(|window| {
             find_partial_result_column(plan, window).is_some()
@@ -173,7 +219,7 @@ pub(super) fn forwards_readings_to_window(plan: &Plan, op: &PlanOperator) -> boo
 
 /// For a window aggregate that gets both readings and partial results from a time-series operator, returns an input
 /// column that is NULL for readings. The last aggregate always reads a partial result.
-pub(super) fn find_partial_result_column(plan: &Plan, op: &PlanOperator) -> Option<usize> {
+fn find_partial_result_column(plan: &Plan, op: &PlanOperator) -> Option<usize> {
     let OperatorKind::WindowAggregate(window) = &op.kind else { return None };
     find_time_series_input(plan, op)?;
 

@@ -131,7 +131,7 @@ impl Site {
                 [("version", joined.column(2).clone()), ("judged", Arc::new(ones)), ("wrong", Arc::new(wrong))];
             guard.on_batch(0, RecordBatch::try_from_iter(columns).unwrap(), &mut world.scope()).unwrap();
         }
-        guard.on_watermark(now_ms - join.watermark_delay_ms() as i64, &mut world.scope()).unwrap();
+        guard.on_watermark(now_ms - join.time_status().watermark_delay_ms as i64, &mut world.scope()).unwrap();
         *counted = vec![guard.snapshot(&mut world.store).unwrap()];
         let of_candidate = predictions.iter().filter(|row| row[2] == 2).count() as i64;
         built_in.add_counts(2, Score::ERRORS, ROLLOUT, (of_candidate, 0));

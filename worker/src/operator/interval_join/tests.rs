@@ -119,7 +119,7 @@ fn rows_match_within_the_interval() {
             if rng.random_bool(0.5) {
                 watermark += rng.random_range(0..12);
                 join.on_watermark(watermark, &mut world.scope()).expect("left");
-                known = watermark.saturating_sub_unsigned(join.watermark_delay_ms());
+                known = watermark.saturating_sub_unsigned(join.time_status().watermark_delay_ms);
             }
             match rng.random_range(0..8) {
                 0 => {
@@ -247,8 +247,8 @@ fn late_row_still_matches_buffered_rows_and_is_counted() {
     join.on_watermark(105, &mut world.scope()).expect("it goes on");
     for (time, late) in [(106, 0), (105, 1), (90, 2)] {
         join.on_batch(0, row(time), &mut world.scope()).expect("taken");
-        assert_eq!(join.untimely_row_counts().late_rows, late, "{time}");
+        assert_eq!(join.time_status().untimely.late_rows, late, "{time}");
     }
     assert_eq!(rows_of(&world.sink.main).len(), 2, "the row at 100 is there until 110");
-    assert_eq!(join.untimely_row_counts().first_late, Some(LateRow { window_end_ms: 105, event_time_ms: 105 }));
+    assert_eq!(join.time_status().untimely.first_late, Some(LateRow { window_end_ms: 105, event_time_ms: 105 }));
 }

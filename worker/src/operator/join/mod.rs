@@ -29,7 +29,7 @@ mod writing;
 
 use super::batches::{combine_null_masks, select_columns, take_retraction_flags};
 use super::state::KeySlots;
-use super::{OperatorContext, StreamOperator};
+use super::{OperatorContext, PlanFacts, StreamOperator, TimeStatus};
 use crate::error::{Error, Result};
 use crate::expr::CompiledExpr;
 use crate::keys::{NO_GROUP, RowSelection, prefetch};
@@ -172,6 +172,13 @@ impl RegularJoinOperator {
             next_expiry_ms: 0,
             unmatched_retractions: 0,
         })
+    }
+
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        for input in &facts.restored_bounded_inputs {
+            self.may_have_ended[*input] = true;
+        }
+        self
     }
 
     /// For each join input, the processing time in seconds before which stored rows have exceeded the state TTL.
@@ -402,16 +409,12 @@ impl StreamOperator for RegularJoinOperator {
         self.memory_share = bytes;
     }
 
-    fn needs_clock_ticks(&self) -> bool {
-        self.ttls_ms.iter().any(Option::is_some)
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus { needs_clock_ticks: self.ttls_ms.iter().any(Option::is_some), ..TimeStatus::default() }
     }
 
     fn on_input_end(&mut self, input: usize, now_ms: i64) {
         self.ended_ms[input].get_or_insert(now_ms);
-        self.may_have_ended[input] = true;
-    }
-
-    fn set_input_bounded(&mut self, input: usize) {
         self.may_have_ended[input] = true;
     }
 

@@ -253,7 +253,7 @@ fn rows_keep_their_order_and_nothing_overtakes_them() {
             }
             assert!(rows_of(&world.sink.main).len() <= expected.len());
         }
-        operator.on_end(&mut world.scope()).unwrap();
+        operator.before_barrier(&mut world.scope()).unwrap();
         let found = rows_of(&world.sink.main);
         assert!(same_rows(&found, &expected), "seed {seed}\n{found:?}\n{expected:?}");
     }
@@ -271,7 +271,7 @@ fn many_matches_are_emitted_in_several_batches() {
     let (mut operator, _) = join(&spec, &table, 1, Some(1));
     let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     operator.on_batch(0, batch_of(&[row.clone(), row.clone()]), &mut world.scope()).unwrap();
-    operator.on_end(&mut world.scope()).unwrap();
+    operator.before_barrier(&mut world.scope()).unwrap();
     let expected: Vec<Vec<TestValue>> = [&row, &row].into_iter().flat_map(|row| naive(&spec, &table, row)).collect();
     assert_eq!(expected.len(), 10_000);
     assert!(same_rows(&rows_of(&world.sink.main), &expected));
@@ -361,7 +361,7 @@ fn a_constant_is_a_key_like_any_other() {
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);
     row[0] = TestValue::Int(1);
     operator.on_batch(0, batch_of(&[row.clone(), row]), &mut world.scope()).unwrap();
-    operator.on_end(&mut world.scope()).unwrap();
+    operator.before_barrier(&mut world.scope()).unwrap();
     let found = rows_of(&world.sink.main);
     assert_eq!((found.len(), seen.lock().unwrap().keys), (2, 1));
     assert_eq!(found[0][8..], [TestValue::Int(1), TestValue::Text("dev-1".into()), TestValue::Int(9)]);

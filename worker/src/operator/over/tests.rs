@@ -159,12 +159,12 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
             let found = sorted(rows_of(&world.sink.main));
             assert_eq!(found, naive(&plan, &all), "seed {seed}, {store:?}, {plan:?}");
         }
-        assert_eq!(over.untimely_row_counts().late_rows, 0);
+        assert_eq!(over.time_status().untimely.late_rows, 0);
         over.on_batch(0, batch(&[Row::new(1, watermark, None)]), &mut world.scope()).expect("late");
         // A row is late by the watermark, or because newer rows of its key were emitted.
         let is_newer = |row: &Row| row.key == 1 && row.left.is_some() && row.time > watermark;
         let is_late = !over.has_only_bounded_frames || all.iter().any(is_newer);
-        assert_eq!(over.untimely_row_counts().late_rows, u64::from(is_late), "seed {seed}, {plan:?}");
+        assert_eq!(over.time_status().untimely.late_rows, u64::from(is_late), "seed {seed}, {plan:?}");
     }
 }
 
@@ -334,7 +334,7 @@ fn rows_with_equal_time_are_ordered_by_other_columns() {
     let rows = [(7, Some(8)), (4, Some(9))].map(|(time, value)| Row::new(time, time, value));
     fresh.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
     fresh.on_watermark(10, &mut world.scope()).expect("left");
-    assert_eq!((rows_of(&world.sink.main).len(), fresh.untimely_row_counts().late_rows), (7, 1));
+    assert_eq!((rows_of(&world.sink.main).len(), fresh.time_status().untimely.late_rows), (7, 1));
 }
 
 #[test]

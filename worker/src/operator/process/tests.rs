@@ -90,7 +90,7 @@ fn state_survives_a_drain() {
         for time_ms in [5, 100] {
             send_row(&mut operator, time_ms, &mut env);
             operator.on_watermark(END_OF_TIME, &mut env.scope()).unwrap();
-            assert_eq!(operator.oldest_buffered_ms(), None);
+            assert_eq!(operator.time_status().oldest_buffered_ms, None);
 
             let mut drained = std::mem::replace(&mut operator, create_operator());
             restart(&mut drained, &mut operator, &mut env);

@@ -86,7 +86,7 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
             _ if step == 40 => watermark = END_OF_TIME,
             0 => watermark = watermark.max(now - rng.random_range(0..25)),
             1 => {
-                late += operator.untimely_row_counts().late_rows;
+                late += operator.time_status().untimely.late_rows;
                 let mut fresh = make();
                 restart(&mut operator, &mut fresh, &mut out);
                 operator = fresh;
@@ -125,7 +125,7 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
                 .collect();
         }
     }
-    late += operator.untimely_row_counts().late_rows;
+    late += operator.time_status().untimely.late_rows;
     assert!(keys_in(&operator) == 0, "keys without sessions are forgotten");
     operator.snapshot(&mut out.store).unwrap();
     assert!(kind == StateStoreKind::Memory || out.store.map.is_empty());

@@ -57,7 +57,7 @@ fn started(kind: &OperatorKind) -> Box<dyn StreamOperator> {
         OperatorKind::WindowAggregate(_) => (input(), output(&KEYS, aggregates, &bounds)),
         _ => (input(), output(&KEYS, aggregates, &[]).with_op()),
     };
-    build(kind, &[input], &output, 128, 0..128).unwrap()
+    build(kind, &[input], &output, 128, 0..128, &crate::operator::PlanFacts::default()).unwrap()
 }
 
 /// Assigns a key's rows to windows, and returns each window with its row numbers.

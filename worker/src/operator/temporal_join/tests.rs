@@ -150,7 +150,7 @@ fn deletion_without_a_time_removes_the_newest_version() {
         sorted(rows_of(&world.sink.main).into_iter().map(|row| [row[0].clone(), row[5].clone()].to_vec()).collect());
     let expected = [(1, TestValue::Int(10)), (1, TestValue::Null), (2, TestValue::Int(10)), (3, TestValue::Null)];
     assert_eq!(found, sorted(expected.map(|(key, version)| vec![TestValue::Int(key), version]).to_vec()));
-    assert_eq!(join.untimely_row_counts().null_time_rows, 0);
+    assert_eq!(join.time_status().untimely.null_time_rows, 0);
 }
 
 #[test]

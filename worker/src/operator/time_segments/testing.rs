@@ -2,7 +2,7 @@
 
 use crate::error::Result;
 use crate::operator::testing::{CollectedOutput, MapStore};
-use crate::operator::{OperatorContext, StreamOperator};
+use crate::operator::{OperatorContext, RestoredTime, StreamOperator};
 use crate::state::{KeyedStateStore, StagedSnapshot, StateStoreKind, StoreVisitor};
 use arrow_array::RecordBatch;
 use rand::RngExt;
@@ -114,9 +114,7 @@ impl<'a, O: StreamOperator> SpillingRun<'a, O> {
 
         self.store.entries.kind = kind;
         self.operator.restore(&mut self.store, std::slice::from_ref(&blob)).unwrap();
-        if let Some(watermark) = old.snapshot_watermark() {
-            self.operator.restore_watermark(watermark);
-        }
+        self.operator.restore_time(RestoredTime { watermark: old.time_status().watermark_to_store, clock_ms: None });
         self.operator.set_memory_share(self.memory_share);
         blob[0]
     }

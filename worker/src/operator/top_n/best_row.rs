@@ -11,12 +11,11 @@ use super::{
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::{RowSelection, prefetch};
-use crate::operator::DownstreamState;
 use crate::operator::batches::{gather_rows, select_columns};
 use crate::operator::inline_bytes::InlineBytes;
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
-use crate::operator::{OperatorContext, StreamOperator, key_types};
+use crate::operator::{OperatorContext, PlanFacts, StreamOperator, key_types};
 use arrow_array::{Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
@@ -154,6 +153,11 @@ impl BestRowOperator {
         })
     }
 
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        self.repeats_results = facts.downstream.expires;
+        self
+    }
+
     /// Restarts the TTL of the keys that have rows in the batch but no winner, and returns them. Empty if no state
     /// expires.
     fn refresh_ttl_of_unchanged_keys(&mut self, slots: &[u32]) -> Vec<u32> {
@@ -282,10 +286,6 @@ impl StreamOperator for BestRowOperator {
 
         let changes = self.build_changelog(&old_rows, &new_rows, &unchanged_slots);
         self.emit_changes(&changes, context)
-    }
-
-    fn set_downstream(&mut self, downstream: DownstreamState) {
-        self.repeats_results = downstream.expires;
     }
 
     fn keyed_state(&self) -> Option<&dyn AnyKeyedState> {

@@ -10,8 +10,10 @@
 //! `Slices` at a site (an edge deployment), and `Merge` at a site that combines the results of its child sites. Later
 //! rows for that slice that still belong to an open window are emitted with the next watermark.
 
-use super::percentiles::{ColumnFractions, PercentileFractions};
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use super::percentiles::PercentileFractions;
+use super::{
+    NewestResult, OperatorContext, PlanFacts, RestoredTime, StreamOperator, TimeStatus, UntimelyRowCounts, key_types,
+};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::KeyHashIndex;
@@ -112,7 +114,7 @@ pub struct WindowAggregateOperator {
     next_sequence: u64,
     /// Counts the rows that are late or have a NULL time.
     untimely: UntimelyRowCounts,
-    /// See [`StreamOperator::count_only_late_partial_results`].
+    /// See [`PlanFacts::partial_result_column`].
     partial_result_column: Option<usize>,
     uses_disk_store: bool,
     /// The operator's memory budget, in bytes.
@@ -193,6 +195,15 @@ impl WindowAggregateOperator {
         })
     }
 
+    pub fn with_facts(mut self, facts: &PlanFacts<'_>) -> Self {
+        let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
+        self.percentile_fractions = PercentileFractions::new(&mut columns.into_iter(), facts.percentile_fractions);
+        self.idle_clock = facts.idle_time;
+        self.restored.key_order = facts.stored_key_order.to_vec();
+        self.partial_result_column = facts.partial_result_column;
+        self
+    }
+
     fn uses_processing_time(&self) -> bool {
         self.plan.time == TimeDomain::Processing
     }
@@ -208,6 +219,21 @@ impl WindowAggregateOperator {
             };
             self.processing_time = now.max(self.fired_until.saturating_add(1));
         }
+    }
+
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        if self.uses_processing_time() {
+            return None;
+        }
+        let oldest_slice = self.slices.keys().next()?;
+        Some(self.time_zone.local_to_instant(self.next_unfired_window_end(*oldest_slice) - 1))
+    }
+
+    fn windows_closed_until_ms(&self) -> Option<i64> {
+        if self.uses_processing_time() || self.fired_until == NO_TIME_YET {
+            return None;
+        }
+        Some(self.time_zone.local_to_instant(self.fired_until).saturating_add(1))
     }
 }
 
@@ -270,23 +296,20 @@ impl StreamOperator for WindowAggregateOperator {
         self.next_unfired_window_end(*oldest_slice).saturating_sub(1) <= self.time_zone.watermark_to_local(time)
     }
 
-    fn oldest_buffered_ms(&self) -> Option<i64> {
-        if self.uses_processing_time() {
-            return None;
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus {
+            oldest_buffered_ms: self.oldest_buffered_ms(),
+            windows_closed_until_ms: self.windows_closed_until_ms(),
+            newest_result: NewestResult::At(self.last_fired_end.map(|end| self.time_zone.local_to_instant(end - 1))),
+            has_processing_timers: self.uses_processing_time(),
+            needs_clock_ticks: self.uses_processing_time() || self.idle_clock.is_idle(),
+            // The watermark is stored apart from `fired_until`, which idle input advances by a different amount in each of
+            // several chained window operators. After a restart they must extrapolate from the same time again, or a window
+            // would fire before its input.
+            watermark_to_store: (!self.plan.phase.is_partial()).then_some(self.watermark),
+            untimely: self.untimely,
+            ..TimeStatus::default()
         }
-        let oldest_slice = self.slices.keys().next()?;
-        Some(self.time_zone.local_to_instant(self.next_unfired_window_end(*oldest_slice) - 1))
-    }
-
-    fn windows_closed_until_ms(&self) -> Option<i64> {
-        if self.uses_processing_time() || self.fired_until == NO_TIME_YET {
-            return None;
-        }
-        Some(self.time_zone.local_to_instant(self.fired_until).saturating_add(1))
-    }
-
-    fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
-        self.last_fired_end.map(|end| self.time_zone.local_to_instant(end - 1))
     }
 
     fn on_input_idle(&mut self, since_ms: Option<i64>) {
@@ -297,17 +320,8 @@ impl StreamOperator for WindowAggregateOperator {
         self.is_idle = true;
     }
 
-    fn set_percentile_fractions(&mut self, column_fractions: &ColumnFractions<'_>) {
-        let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
-        self.percentile_fractions = PercentileFractions::new(&mut columns.into_iter(), column_fractions);
-    }
-
     fn set_memory_share(&mut self, bytes: usize) {
         self.memory_share = bytes;
-    }
-
-    fn set_idle_event_time(&mut self, idle_clock: IdleEventTime) {
-        self.idle_clock = idle_clock;
     }
 
     fn on_clock(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -324,14 +338,6 @@ impl StreamOperator for WindowAggregateOperator {
             self.fire_windows_while_idle(self.time_zone.watermark_to_local(time), context)?;
         }
         Ok(())
-    }
-
-    fn has_processing_timers(&self) -> bool {
-        self.uses_processing_time()
-    }
-
-    fn needs_clock_ticks(&self) -> bool {
-        self.uses_processing_time() || self.idle_clock.is_idle()
     }
 
     fn before_barrier(&mut self, context: &mut OperatorContext<'_>) -> Result<()> {
@@ -370,36 +376,27 @@ impl StreamOperator for WindowAggregateOperator {
         ))
     }
 
-    fn set_stored_key_order(&mut self, order: &[usize]) {
-        self.restored.key_order = order.to_vec();
-    }
-
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.restore_checkpoint(store, blobs)
     }
 
-    /// The watermark is stored apart from `fired_until`, which idle input advances by a different amount in each of
-    /// several chained window operators. After a restart they must extrapolate from the same time again, or a window
-    /// would fire before its input.
-    fn snapshot_watermark(&self) -> Option<i64> {
-        (!self.plan.phase.is_partial()).then_some(self.watermark)
-    }
-
-    fn restore_watermark(&mut self, watermark: i64) {
-        self.watermark = watermark;
-    }
-
-    /// Detects restored progress that lies in the future. One window size is tolerated: the present may then be in an
-    /// open window, which must not fire early.
-    fn rewind_to_clock(&mut self, now_ms: i64) {
-        if matches!(self.fired_until, NO_TIME_YET | END_OF_TIME) {
-            self.must_rewind = false;
-            return;
+    fn restore_time(&mut self, restored: RestoredTime) {
+        if let Some(watermark) = restored.watermark {
+            self.watermark = watermark;
         }
 
-        let size_ms = self.plan.window.grid().map_or(0, |grid| grid.size_ms);
-        let fired_until_ms = self.time_zone.local_to_instant(self.fired_until);
-        self.must_rewind = ef_proto::clock::is_ahead(fired_until_ms.saturating_sub(size_ms), now_ms);
+        // Detects restored progress that lies in the future. One window size is tolerated: the present may then be in an
+        // open window, which must not fire early.
+        if let Some(now_ms) = restored.clock_ms {
+            if matches!(self.fired_until, NO_TIME_YET | END_OF_TIME) {
+                self.must_rewind = false;
+                return;
+            }
+
+            let size_ms = self.plan.window.grid().map_or(0, |grid| grid.size_ms);
+            let fired_until_ms = self.time_zone.local_to_instant(self.fired_until);
+            self.must_rewind = ef_proto::clock::is_ahead(fired_until_ms.saturating_sub(size_ms), now_ms);
+        }
     }
 
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
@@ -425,14 +422,6 @@ impl StreamOperator for WindowAggregateOperator {
 
     fn memory_bytes(&self) -> usize {
         self.slices.values().map(SliceState::memory_bytes).sum::<usize>() + self.merge_table.memory_bytes()
-    }
-
-    fn count_only_late_partial_results(&mut self, column: usize) {
-        self.partial_result_column = Some(column);
-    }
-
-    fn untimely_row_counts(&self) -> UntimelyRowCounts {
-        self.untimely
     }
 }
 

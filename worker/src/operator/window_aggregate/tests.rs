@@ -209,7 +209,7 @@ fn agrees(
             2 => {
                 below.before_barrier(&mut between.scope()).unwrap();
                 pass_on(&mut between, &mut operator, &mut out);
-                late += operator.untimely_row_counts().late_rows + below.untimely_row_counts().late_rows;
+                late += operator.time_status().untimely.late_rows + below.time_status().untimely.late_rows;
                 let mut fresh = make_below();
                 restart(&mut below, &mut fresh, &mut between);
                 below = fresh;
@@ -240,7 +240,7 @@ fn agrees(
     let came = results(&out) - before;
     assert!(open.windows == came || open.at_least && open.windows <= came, "{open} were open, and {came} came out");
     oracle.watermark(END_OF_TIME);
-    late += operator.untimely_row_counts().late_rows + below.untimely_row_counts().late_rows;
+    late += operator.time_status().untimely.late_rows + below.time_status().untimely.late_rows;
     let got = rows_of(&out.sink.main);
     let ends: Vec<i64> =
         got.iter().map(|row| if let TestValue::Int(end) = row[row.len() - 2] { end } else { 0 }).collect();
@@ -321,7 +321,7 @@ fn late_row_within_open_window_is_counted_once() {
     operator.on_watermark(9, &mut out.scope()).unwrap();
     assert_eq!(rows_of(&out.sink.main).len(), 1, "[0, 10) fires at its last millisecond");
     operator.on_batch(0, batch_of(&[row(7), row(4)]), &mut out.scope()).unwrap();
-    assert_eq!(operator.untimely_row_counts().late_rows, 1, "4 is only in windows that have fired");
+    assert_eq!(operator.time_status().untimely.late_rows, 1, "4 is only in windows that have fired");
     operator.on_watermark(14, &mut out.scope()).unwrap();
     let expected = [TestValue::Int(1), TestValue::Int(2), TestValue::Int(5), TestValue::Int(15), TestValue::Int(14)];
     assert_eq!(rows_of(&out.sink.main)[1], expected, "7 still counts for [5, 15), and not again for [0, 10)");
@@ -447,7 +447,7 @@ fn attached_windows_fire_at_their_end_and_not_again() {
         restart(&mut operator, &mut fresh, &mut out);
         fresh.on_watermark(9, &mut out.scope()).unwrap();
         fresh.on_batch(0, batch(&[0], &[10]), &mut out.scope()).unwrap();
-        assert_eq!(fresh.untimely_row_counts().late_rows, 1);
+        assert_eq!(fresh.time_status().untimely.late_rows, 1);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
         let row = |n: i64, start: i64, end: i64| [n, start, end, end - 1].map(TestValue::Int).to_vec();
         assert_eq!(rows_of(&out.sink.main), [row(2, 0, 10), row(1, 5, 10), row(1, 5, 15)]);

@@ -291,9 +291,9 @@ fn run(
     let mut late = 0;
     for (join, store, _) in &mut subtasks {
         join.on_watermark(i64::MAX, &mut scope(&mut rows, store)).expect("fired");
-        join.on_end(&mut scope(&mut rows, store)).expect("ended");
+        join.before_barrier(&mut scope(&mut rows, store)).expect("ended");
         assert!(join.windows.is_empty());
-        late += join.untimely_row_counts().late_rows;
+        late += join.time_status().untimely.late_rows;
         join.snapshot(store).expect("snapshot");
         assert!(store.take_checkpoint_entries().is_empty(), "fired windows leave nothing behind");
     }
@@ -345,11 +345,11 @@ fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
     // The window must not fire yet: the watermark is 1 ms before its last millisecond.
     join.on_watermark(8, &mut scope(&mut rows, &mut store)).expect("nothing fires");
     feed(&mut join, &mut store, 1, 0);
-    assert_eq!((rows.0.len(), join.untimely_row_counts().late_rows), (0, 0));
+    assert_eq!((rows.0.len(), join.time_status().untimely.late_rows), (0, 0));
     join.on_watermark(9, &mut scope(&mut rows, &mut store)).expect("fires");
     assert_eq!(rows.0.len(), 1);
     feed(&mut join, &mut store, 1, 0);
-    assert_eq!(join.untimely_row_counts().late_rows, 1);
+    assert_eq!(join.time_status().untimely.late_rows, 1);
     let blob = join.snapshot(&mut store).expect("snapshot");
     let mut again = operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS);
     again
@@ -358,7 +358,7 @@ fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
     feed(&mut again, &mut store, 0, 0);
     feed(&mut again, &mut store, 0, SIZE);
     assert_eq!(
-        again.untimely_row_counts().late_rows,
+        again.time_status().untimely.late_rows,
         1,
         "counters are of the run: the row before the restore is not in it"
     );

@@ -77,7 +77,7 @@ impl TaskNode {
 
     fn watermark_to_checkpoint(&self) -> Option<i64> {
         let OperatorOrSink::Operator(operator) = &self.body else { return None };
-        operator.snapshot_watermark().filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME))
+        operator.time_status().watermark_to_store.filter(|watermark| !matches!(*watermark, NO_WATERMARK | END_OF_TIME))
     }
 
     pub(super) fn checkpoint_publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {

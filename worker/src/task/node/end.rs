@@ -28,11 +28,9 @@ impl TaskNode {
     fn finish_operator(&mut self, now_ms: i64) -> TaskResult {
         // Flush buffered rows now: a stopped job's task gets no end-of-time watermark and reads nothing more.
         self.call_operator(now_ms, |operator, context| operator.before_barrier(context))?;
-        self.call_operator(now_ms, |operator, context| operator.on_end(context))?;
 
         if let OperatorOrSink::Operator(operator) = &self.body {
             update_operator_metrics(operator.as_ref(), &self.outputs.metrics);
-            operator.report_metrics(&self.outputs.metrics);
         }
         if self.is_input_complete {
             self.release_completed_state();

@@ -56,6 +56,6 @@ impl TaskNode {
     }
 
     fn has_pending_results(&self) -> bool {
-        matches!(&self.body, OperatorOrSink::Operator(operator) if operator.has_pending_results())
+        matches!(&self.body, OperatorOrSink::Operator(operator) if operator.time_status().has_pending_results)
     }
 }

@@ -5,6 +5,7 @@ use super::*;
 use crate::exchange::{GateInput, OutputChannel, create_input_gate};
 use crate::frame::CheckpointBarrier;
 use crate::frame::StreamElement;
+use crate::operator::TimeStatus;
 use crate::state::MemoryStore;
 use crate::state::StateStoreKind;
 use crate::state::{StagedSnapshot, StoreVisitor};
@@ -72,12 +73,8 @@ impl StreamOperator for SlowOperator {
         self.0.take_if(|_| context.now_ms >= RESPONSE_MS).map_or(Ok(()), |batch| context.out.emit(batch))
     }
 
-    fn needs_clock_ticks(&self) -> bool {
-        true
-    }
-
-    fn has_pending_results(&self) -> bool {
-        self.0.is_some()
+    fn time_status(&self) -> TimeStatus {
+        TimeStatus { needs_clock_ticks: true, has_pending_results: self.0.is_some(), ..TimeStatus::default() }
     }
 }
 

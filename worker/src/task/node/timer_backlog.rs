@@ -48,7 +48,7 @@ impl TaskNode {
     pub fn fire_timers_in_chunks(&mut self, is_interruptible: bool) {
         self.timer_firing = if is_interruptible { TimerFiring::Interruptibly } else { TimerFiring::InChunks };
         if let OperatorOrSink::Operator(operator) = &self.body
-            && let Some(watermark) = operator.snapshot_watermark()
+            && let Some(watermark) = operator.time_status().watermark_to_store
         {
             self.extend_timer_backlog(watermark);
         }
@@ -119,7 +119,7 @@ impl TaskNode {
             self.pass_watermark_to_operator(step, now_ms)?;
 
             if let OperatorOrSink::Operator(operator) = &self.body
-                && let Some(due_ms) = operator.oldest_buffered_ms().filter(|due_ms| *due_ms <= step)
+                && let Some(due_ms) = operator.time_status().oldest_buffered_ms.filter(|due_ms| *due_ms <= step)
             {
                 self.timer_backlog = Some(TimerBacklog { step: Some(step), ..backlog });
                 // A timer is due one millisecond after its time. Even an unchanged watermark must be sent: it stops

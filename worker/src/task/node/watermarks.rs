@@ -8,6 +8,7 @@
 
 use super::{IdleStatus, OperatorOrSink, TaskNode, update_operator_metrics};
 use crate::frame::END_OF_TIME;
+use crate::operator::needs_clock_ticks;
 use crate::task::{NO_WATERMARK, TaskResult};
 use std::sync::atomic::Ordering;
 
@@ -50,7 +51,7 @@ impl TaskNode {
     pub(super) fn next_watermark_step(&self) -> Option<i64> {
         let OperatorOrSink::Operator(operator) = &self.body else { return None };
         // Adding 1 converts from the operators' convention.
-        Some(operator.next_watermark_step()?.saturating_add(1))
+        Some(operator.time_status().next_watermark_step?.saturating_add(1))
     }
 
     pub(super) fn apply_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
@@ -86,7 +87,9 @@ impl TaskNode {
     /// of the newest result is sent before it, unless an earlier watermark has reached that time.
     fn send_newest_result_time(&mut self, previous_watermark: i64) -> TaskResult {
         let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
-        let Some(newest_ms) = operator.newest_result_ms(previous_watermark) else { return Ok(()) };
+        let Some(newest_ms) = operator.time_status().newest_result.compute_time_ms(previous_watermark) else {
+            return Ok(());
+        };
         if newest_ms > self.compute_output_watermark(previous_watermark) {
             self.outputs.send_watermark(newest_ms)?;
         }
@@ -99,7 +102,8 @@ impl TaskNode {
             self.idle_release.map_or(input_watermark, |release| release.effective_watermark(input_watermark));
         match &self.body {
             OperatorOrSink::Operator(operator) if input_watermark != END_OF_TIME => {
-                input_watermark.saturating_sub_unsigned(operator.watermark_delay_ms()).min(operator.watermark_limit())
+                let time = operator.time_status();
+                input_watermark.saturating_sub_unsigned(time.watermark_delay_ms).min(time.watermark_limit)
             }
             _ => input_watermark,
         }
@@ -154,7 +158,7 @@ impl TaskNode {
 
             // After a long idle timeout, results may be due at once. Emit them before the idle status, which lets event
             // time downstream advance past them.
-            if silent_ms.is_some() && operator.needs_clock_ticks() {
+            if silent_ms.is_some() && needs_clock_ticks(operator) {
                 operator.on_clock(context)?;
             }
             // There is no barrier here, but this call flushes the operator's pending output.
@@ -178,10 +182,10 @@ impl TaskNode {
     fn forward_idle_progress(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         let Some(release) = &mut self.idle_release else { return Ok(()) };
         let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
-        let has_watermark_advanced = operator
-            .windows_closed_until_ms()
-            .is_some_and(|until_ms| release.record_closed_windows(watermark, until_ms));
-        let silent_ms = release.take_idle_duration_to_report(watermark, operator.oldest_buffered_ms(), now_ms);
+        let time = operator.time_status();
+        let has_watermark_advanced =
+            time.windows_closed_until_ms.is_some_and(|until_ms| release.record_closed_windows(watermark, until_ms));
+        let silent_ms = release.take_idle_duration_to_report(watermark, time.oldest_buffered_ms, now_ms);
 
         if has_watermark_advanced {
             self.outputs.send_watermark(self.compute_output_watermark(watermark))?;

@@ -2,6 +2,7 @@
 //! its connectors end the sleep.
 
 use super::{SourceTask, WARNING_INTERVAL_MS};
+use crate::operator::needs_clock_ticks;
 use crate::task::{OperatorOrSink, TaskResult};
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ impl SourceTask {
             needs_ticks |= node.idle_release.is_some()
                 || node.is_borrowing_memory()
                 || node.outputs.metrics.result.is_watched()
-                || matches!(&node.body, OperatorOrSink::Operator(operator) if operator.needs_clock_ticks());
+                || matches!(&node.body, OperatorOrSink::Operator(operator) if needs_clock_ticks(operator.as_ref()));
             Ok(())
         })?;
         Ok(needs_ticks)

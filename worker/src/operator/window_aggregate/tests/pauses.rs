@@ -16,10 +16,8 @@ fn paused(window: WindowKind, feeds: bool, kind: StateStoreKind) -> (WindowAggre
 fn made(window: &WindowKind, feeds: bool) -> WindowAggregateOperator {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan(window, &[0], AggregationPhase::Single, &count);
-    let mut operator =
-        WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
-    operator.set_idle_event_time(IdleEventTime::new(0, feeds));
-    operator
+    let operator = WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
+    operator.with_facts(&PlanFacts { idle_time: IdleEventTime::new(0, feeds), ..PlanFacts::default() })
 }
 
 /// Returns (row count, window start) of the output since the last call.
@@ -36,7 +34,7 @@ fn window_that_ends_during_a_pause_is_emitted_once() {
     for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut operator, mut out) = paused(TUMBLE, false, kind);
         assert_eq!(shown(&mut out), [(1, 0)]);
-        assert!(operator.needs_clock_ticks());
+        assert!(operator.time_status().needs_clock_ticks);
         operator.on_clock(&mut out.at(1_999)).unwrap();
         assert_eq!(shown(&mut out), []);
         if kind == StateStoreKind::Disk {
@@ -53,10 +51,10 @@ fn window_that_ends_during_a_pause_is_emitted_once() {
         fresh.on_clock(&mut out.at(95_000)).unwrap();
         fresh.on_batch(0, keyed_rows([(1, 33)].into_iter()), &mut out.scope()).unwrap();
         fresh.on_watermark(33, &mut out.scope()).unwrap();
-        assert!(!fresh.needs_clock_ticks(), "the pause is over");
+        assert!(!fresh.time_status().needs_clock_ticks, "the pause is over");
         assert_eq!(shown(&mut out), []);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
-        assert_eq!((shown(&mut out), fresh.untimely_row_counts().late_rows), (vec![(1, 30)], 0));
+        assert_eq!((shown(&mut out), fresh.time_status().untimely.late_rows), (vec![(1, 30)], 0));
         assert!(fresh.slices.is_empty() && fresh.early_fired.windows.is_empty());
     }
 }
@@ -69,7 +67,7 @@ fn rows_after_a_pause_are_not_late_and_their_window_is_emitted_again() {
     // Send old rows, as an edge gateway does when it reconnects.
     operator.on_batch(0, keyed_rows([13, 19, 20, 31].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
     operator.on_watermark(31, &mut out.scope()).unwrap();
-    assert_eq!((shown(&mut out), operator.untimely_row_counts().late_rows), (vec![(4, 10), (1, 20)], 0));
+    assert_eq!((shown(&mut out), operator.time_status().untimely.late_rows), (vec![(4, 10), (1, 20)], 0));
 }
 
 #[test]
@@ -90,8 +88,8 @@ fn windows_that_feed_other_state_fire_once_and_later_rows_count_as_late() {
     operator.on_clock(&mut out.at(9_000)).unwrap();
     assert_eq!(shown(&mut out), [(1, 0), (2, 10)]);
     operator.on_batch(0, keyed_rows([13, 20].into_iter().map(|time| (1, time))), &mut out.scope()).unwrap();
-    assert_eq!(operator.untimely_row_counts().late_rows, 1, "13");
-    assert_eq!(operator.untimely_row_counts().first_late.map(|late| late.window_end_ms), Some(20));
+    assert_eq!(operator.time_status().untimely.late_rows, 1, "13");
+    assert_eq!(operator.time_status().untimely.first_late.map(|late| late.window_end_ms), Some(20));
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
     assert_eq!(shown(&mut out), [(1, 20)]);
 }

@@ -59,7 +59,7 @@ fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
         let mut fresh = made(&HOP, AggregationPhase::Slices, 0..16);
         restart(&mut below, &mut fresh, &mut out);
         fresh.on_batch(0, rows(1, &[4, -1]), &mut out.scope()).unwrap();
-        assert_eq!((left(&mut out), fresh.untimely_row_counts().late_rows), (vec![], 1));
+        assert_eq!((left(&mut out), fresh.time_status().untimely.late_rows), (vec![], 1));
         fresh.on_watermark(12, &mut out.scope()).unwrap();
         assert_eq!(left(&mut out), [(1, 10, 1)]);
         fresh.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
@@ -74,7 +74,7 @@ fn idle_input_flushes_its_slices_before_downstream_advances() {
         (made(&HOP, AggregationPhase::Slices, 0..16), OperatorTestEnv::new(StateStoreKind::Memory));
     below.on_batch(0, rows(1, &[1, 11]), &mut out.scope()).unwrap();
     below.on_input_idle(Some(0));
-    assert!(!below.needs_clock_ticks());
+    assert!(!below.time_status().needs_clock_ticks);
     below.before_barrier(&mut out.scope()).unwrap();
     assert_eq!(left(&mut out), [(1, 10, 1), (1, 20, 1)]);
     below.on_batch(0, rows(1, &[11]), &mut out.scope()).unwrap();
@@ -142,7 +142,7 @@ fn slices_of_two_sites_give_complete_windows_for_any_cloud_rescale() {
             cloud.iter_mut().for_each(|(above, out, _)| above.on_watermark(watermark, &mut out.scope()).unwrap());
         }
         for (above, out, _) in &cloud {
-            assert_eq!(above.untimely_row_counts().late_rows, 0);
+            assert_eq!(above.time_status().untimely.late_rows, 0);
             found.extend(rows_of(&out.sink.main));
         }
         assert!(same_rows(&sorted(found), &sorted(expected.clone())), "{before} to {after} subtasks");

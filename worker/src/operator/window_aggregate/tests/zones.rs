@@ -57,7 +57,7 @@ fn local_windows_follow_local_time_and_no_row_is_late() {
                 operator.on_watermark(now - HOUR - 1, &mut out.scope()).unwrap();
             }
             operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
-            assert_eq!(operator.untimely_row_counts().late_rows, 0, "{name}, {window:?}");
+            assert_eq!(operator.time_status().untimely.late_rows, 0, "{name}, {window:?}");
             let row = |((end, start), n): ((i64, i64), i64)| {
                 [1, n, start, end, zone.instant_ms(end - 1)].map(TestValue::Int).to_vec()
             };

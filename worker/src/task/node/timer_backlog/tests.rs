@@ -133,7 +133,9 @@ fn restored_backlog_needs_no_input_and_its_watermark_never_falls() {
 
         let mut restored = create_operator();
         restart(&mut killed, &mut restored, &mut env);
-        restored.restore_watermark(killed.snapshot_watermark().unwrap());
+        let watermark = killed.time_status().watermark_to_store;
+        assert!(watermark.is_some());
+        restored.restore_time(crate::operator::RestoredTime { watermark, clock_ms: None });
         assert_eq!(run_task(restored, frames), expected);
     }
 }
