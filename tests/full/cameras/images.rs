@@ -144,7 +144,9 @@ pub fn assert_reference_person(cases: &[(&str, &str, f64)]) {
             .find(|row| row["model"] == file && row["label"] == "person")
             .expect("a reference");
         assert_eq!(found.len(), 1, "{file} in {runtime}: {found:?}");
-        assert_person(&format!("{file} in {runtime}"), &found[0], &reference, tolerance, 0.95);
+        // With INT8, ONNX Runtime's own box has an IoU of 0.93 to 0.99 with the reference when the last bit of the input varies.
+        let overlap_min = if file.contains("_int8") && runtime == "tract" { 0.92 } else { 0.95 };
+        assert_person(&format!("{file} in {runtime}"), &found[0], &reference, tolerance, overlap_min);
     }
 }
 
