@@ -15,17 +15,14 @@ ROCKSDB := $(call rocksdb_in,$(TARGET))
 # The compiler's allocator uses huge pages, which saves page faults.
 export MALLOC_CONF ?= $(if $(wildcard /sys/kernel/mm/transparent_hugepage),thp:always)
 
-.PHONY: demo small build programs rocksdb runtime package image page bench lint lint-builds deny check test test-full test-long \
-	test-core test-binaries test-rocksdb long-test chaos failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test \
+.PHONY: demo small build rocksdb runtime package image page bench lint lint-builds deny check test test-full test-long \
+	test-core test-binaries test-rocksdb chaos failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test \
 	arm-functions-test
 
 ## builds the small efctl into target/demo, and runs the demo: simulated pumps, a model, an alarm, a kill and a resume
 demo:
 	@[ -e "$(DEMO)/efctl" ] || echo "Building efctl for a first job: about 300 crates, 10 to 15 minutes on two cores."
 	$(CARGO) build --profile demo $(SMALL)
-	@# Scripts for earlier releases expect the binary in target/release, beside the runtimes. A fast build there is kept.
-	@case "$$("$(RELEASE)/efctl" version 2>/dev/null)" in "" | *"not the fast build"*) \
-		mkdir -p "$(RELEASE)" && rm -f "$(RELEASE)/efctl" && cp "$(DEMO)/efctl" "$(RELEASE)/efctl" ;; esac
 	@echo && "$(DEMO:$(CURDIR)/%=%)/efctl" demo --tour
 
 ## efctl with files, MQTT, HTTP, tree models and state in memory, built for size; and the runtimes
@@ -33,7 +30,7 @@ small: runtime
 	sh deploy/dist.sh small
 
 ## efctl, ef-coordinator and ef-worker with all features
-build programs: rocksdb
+build: rocksdb
 	$(ROCKSDB) $(CARGO) build --release $(PRODUCT) --bins
 
 rocksdb:
@@ -103,7 +100,7 @@ test-full: test-binaries
 	$(TEST_CARGO) test $(FULL_TESTS) --test job_sim -- $(TEST)
 
 ## the long tier: tests/long with a new seed, and the unit tests and simulators with all their seeds
-test-long long-test: test-binaries
+test-long: test-binaries
 	@sh deploy/setup.sh test
 	@echo "Not run: tests/long/other_builds (make upgrade-test, make arm64-test, make arm-functions-test)"
 	$(NEW_SEED) $(PROMISES) --test-threads $(THREADS) --skip quick:: --skip full:: --skip long::other_builds:: \
@@ -142,7 +139,9 @@ check: $(if $(FULL),test-rocksdb)
 ## formatting, lints of all languages and rustdoc; and the committed output of `make page` matches its sources
 BUILT := coordinator/ui/dist/* coordinator/ui/src/api/types.ts deploy/grafana/*
 lint: test-rocksdb
-	@before=$$(cksum $(BUILT)) && $(MAKE) --no-print-directory page && [ "$$before" = "$$(cksum $(BUILT))" ] || \
+	@# Unchanged files get their times back, or cargo would compile the coordinator again.
+	@saved=$$(mktemp) && trap 'rm "$$saved"' EXIT && tar --format=posix -cf "$$saved" $(BUILT) && before=$$(cksum $(BUILT)) && \
+		$(MAKE) --no-print-directory page && [ "$$before" = "$$(cksum $(BUILT))" ] && tar -xf "$$saved" || \
 		{ echo "The web UI has errors, or its built files were out of date: commit what 'make page' writes." >&2; exit 1; }
 	sh .ci/lint-scripts.sh
 	$(CARGO) fmt --all --check
