@@ -113,7 +113,7 @@ def main() -> None:
         Path(job).write_text(format_job(gateway.port))
         command = [arguments.efctl, "run", job, "--quiet"]
         if arguments.runtime:
-            subprocess.run([arguments.efctl, "build", job, "--runtime", arguments.runtime, "-o", f"{work}/job"], check=True)
+            subprocess.run([arguments.efctl, "build", job, "--runtime", arguments.runtime, "--output-file", f"{work}/job"], check=True)
             command = [f"{work}/job"]
         edgeflow = measure_client("EdgeFlow", [*command, "--state-dir", f"{work}/state"], gateway, arguments.seconds)
 

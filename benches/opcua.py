@@ -78,7 +78,7 @@ def prepare_job(arguments: argparse.Namespace, work: Path, url: str, security: s
     if not arguments.runtime:
         return [arguments.efctl, "run", str(job), "--quiet", "--state-dir", f"{work}/state"]
 
-    subprocess.run([arguments.efctl, "build", job, "--runtime", arguments.runtime, "-o", work / "job"], check=True)
+    subprocess.run([arguments.efctl, "build", job, "--runtime", arguments.runtime, "--output-file", work / "job"], check=True)
     return [f"{work}/job", "--state-dir", f"{work}/state"]
 
 

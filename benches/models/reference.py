@@ -90,7 +90,7 @@ def of_river(dataset: Any) -> tuple[Numbers, Numbers]:
 
 def published(work: Path, x: Numbers) -> Numbers:
     """The last output of the champion's file in onnxruntime."""
-    efctl("model", "--registry", work / "registry", "pull", "m", "-o", work / "m.onnx")
+    efctl("model", "--registry", work / "registry", "pull", "m", "--output-file", work / "m.onnx")
     session = onnxruntime.InferenceSession(work / "m.onnx")
     found: Numbers = session.run(None, {session.get_inputs()[0].name: x.astype(np.float32)})[-1][:, -1]
     return found

@@ -74,7 +74,7 @@ fn job_survives_kills_of_itself_and_of_the_name_node() {
     let savepoint = serve.ctl.stop_with_savepoint(&job);
     serve.ctl.submit("counts", &sql, &["-p", "3", "--from-savepoint", &savepoint]);
     flows(&serve);
-    serve.ctl.efctl(&["savepoint", "dispose", &savepoint]).success();
+    serve.ctl.efctl(&["delete", "savepoint", &savepoint]).success();
     feeder.stop();
     assert!(wait::until(PATIENCE, || feeder.published() >= feeder.written()), "{}", serve.tail());
     feeder.check();

@@ -101,6 +101,6 @@ fn chart_runs_a_job_without_a_manual_step_and_mistakes_leave_it_running() {
     finish(&node, feeder);
     node.kubectl(&["delete", "streamjob/counts", "--timeout=30s"]);
     node.until("the job's savepoint", || {
-        node.efctl(&["savepoint", "list"]).is_ok_and(|list| list.contains("COMPLETED"))
+        node.efctl(&["get", "savepoints"]).is_ok_and(|list| list.contains("COMPLETED"))
     });
 }

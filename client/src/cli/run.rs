@@ -18,7 +18,7 @@ pub struct Flags {
     #[arg(long, value_name = "DIR|URL")]
     pub state_dir: Option<String>,
     /// Start from this savepoint or checkpoint instead of the last checkpoint
-    #[arg(long = "from-savepoint", alias = "restore", value_name = "PATH", conflicts_with = "fresh")]
+    #[arg(long = "from-savepoint", value_name = "PATH", conflicts_with = "fresh")]
     pub restore: Option<String>,
     /// Ignore the checkpoints in the state directory and start empty
     #[arg(long)]

@@ -135,7 +135,7 @@ coordinator=http://$(sed -n 's/^ready grpc=\([^ ]*\).*/\1/p' "$work/learn.log")
 model() { "$efctl" --coordinator "$coordinator" model "$@"; }
 "$efctl" run "$here/sensors.sql" --quiet -D kafka="$kafka" -D mqtt="$mqtt" -D rows=2000000 >"$work/sensors.log" 2>&1 &
 pids="$pids $!"
-wait_for "a second version" 120 model pull failure 2 -o "$work/second.onnx"
+wait_for "a second version" 120 model pull failure 2 --output-file "$work/second.onnx"
 try() { model rollout failure "$1" --steps 50%,100% --every 1s --min-rows 500 --guard false_alerts --wait=2min; }
 # Exit code 1: the guards have taken it back.
 try 2 || [ $? -eq 1 ]

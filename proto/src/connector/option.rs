@@ -1,4 +1,4 @@
-//! The declaration of a table option. The connector parses by it, and `efctl connectors` and the manual show it.
+//! The declaration of a table option. The connector parses by it, and `efctl describe connector` and the manual show it.
 
 use super::options::{OptionError, TableOptions};
 use super::units;

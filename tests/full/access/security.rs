@@ -78,7 +78,7 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
         run.env("EFCTL_COORDINATOR", &url).env("EFCTL_TOKEN", person.stdout.trim()).done()
     };
     anna(&["submit", "counts.sql", "-p", "4", "--wait"]).success();
-    let denied = anna(&["token", "list"]);
+    let denied = anna(&["get", "tokens"]);
     assert!(denied.code == Some(1) && denied.stderr.contains("admin"), "{}", denied.stderr);
     let audit = efctl(0, &["--coordinator", &owner, "audit", "--verify"]).success();
     assert!(audit.stdout.contains("anna") && audit.stdout.contains("submit"), "{}", audit.stdout);
@@ -115,7 +115,7 @@ fn worker_that_was_off_for_long_comes_back_and_a_revoked_one_does_not() {
     cluster.restart(ClusterProcessId::Worker(0));
     cluster.await_ready(ClusterProcessId::Worker(0));
     cluster.kill(ClusterProcessId::Worker(1));
-    cluster.efctl(&["revoke", "worker", "w2"]).success();
+    cluster.efctl(&["delete", "member", "w2", "--role", "worker"]).success();
     cluster.restart(ClusterProcessId::Worker(1));
     wait::lasting(Duration::from_secs(3));
     assert!(!cluster.is_ready(ClusterProcessId::Worker(1)), "a revoked worker was taken: {}", cluster.tails());
@@ -191,7 +191,7 @@ fn secrets_are_only_where_they_belong() {
     let secret = whole.rsplit('.').next().expect("its last part").to_string();
     let url = cluster.url().replace("http://", "https://");
     let answers = [
-        cluster.efctl(&["token", "list", "-o", "json"]).success().stdout,
+        cluster.efctl(&["get", "tokens", "-o", "json"]).success().stdout,
         cluster.efctl(&["audit", "-o", "json"]).success().stdout,
         EfctlRun::new(cluster.directory(), &["get", "jobs"])
             .env("EFCTL_COORDINATOR", &url)

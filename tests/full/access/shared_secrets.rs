@@ -43,16 +43,16 @@ fn each_secret_grants_its_role_until_it_is_replaced() {
     let sites = |cloud: &ServeProcess| call(cloud, &secret("viewer"), &["get", "sites", "-o", "wide"]).success().stdout;
     assert!(wait::until(PATIENCE, || sites(&cloud).contains("x=1,y=2")), "{}", sites(&cloud));
 
-    fails(call(&cloud, &secret("viewer"), &["token", "list"]), "admin");
+    fails(call(&cloud, &secret("viewer"), &["get", "tokens"]), "admin");
     fails(call(&cloud, &secret("site"), &["get", "jobs"]), "token");
     fails(call(&cloud, &secret("guess"), &["get", "jobs"]), "does not have this shared secret");
-    call(&cloud, &secret("admin"), &["token", "list"]).success();
+    call(&cloud, &secret("admin"), &["get", "tokens"]).success();
 
     write("admin", &secret("rotated"));
     fs::remove_file(access.join("site")).expect("written above");
     cloud.restart();
     fails(call(&cloud, &secret("admin"), &["get", "jobs"]), "does not have this shared secret");
-    call(&cloud, &secret("rotated"), &["token", "list"]).success();
+    call(&cloud, &secret("rotated"), &["get", "tokens"]).success();
     assert!(wait::until(PATIENCE, || sites(&cloud).contains("CONNECTED")), "{}", sites(&cloud));
 }
 
@@ -82,5 +82,5 @@ fn serve_founds_and_restores_its_cluster_with_the_given_key() {
     fs::remove_dir_all(&data_dir).expect("the test's own directory");
     cloud.restart();
     assert!(cloud.read_output().contains("the cluster is restored"), "{}", cloud.tail());
-    call(&cloud, &secret("admin"), &["token", "list"]).success();
+    call(&cloud, &secret("admin"), &["get", "tokens"]).success();
 }

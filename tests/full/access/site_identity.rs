@@ -110,7 +110,7 @@ fn site_gets_and_affects_only_the_models_of_its_parts() {
     let sql = score_at("site=north/*", "model_n") + &score_at("site=south", "model_s");
     cloud.admin.submit("scores", &format!("SET 'execution.checkpointing.interval' = '500 ms'; {sql}"), &[]);
 
-    let describe = |model: &str| cloud.admin.json(&["model", "describe", model]);
+    let describe = |model: &str| cloud.admin.json(&["describe", "model", model]);
     for (model, site) in [("model_n", "north/g"), ("model_s", "south")] {
         let is_used = |used: &serde_json::Value| used["site"] == site && used["version"] == 1;
         let has_arrived = || describe(model)["uses"].as_array().is_some_and(|uses| uses.iter().any(is_used));

@@ -227,7 +227,7 @@ fn patch_memory_learns_from_two_sites_that_send_only_vectors() {
     assert_eq!(written(fleet.cloud.ctl.directory(), "in_cloud").len(), 3);
     assert_eq!(written(fleet.gateway.ctl.directory(), "at_site").len(), 2);
 
-    let versions = fleet.cloud.ctl.efctl(&["model", "describe", "surface"]).stdout;
+    let versions = fleet.cloud.ctl.efctl(&["describe", "model", "surface"]).stdout;
     assert!(versions.contains("the vectors of 2 sites"), "{versions}");
 
     // A version may have been published before the second site's vectors arrived.

@@ -243,7 +243,7 @@ fn commands_accept_names_and_ids_and_set_exit_codes() {
         &["stop", "nobody"],
         &["cancel", "nobody"],
         &["rescale", "nobody", "-p", "2"],
-        &["savepoint", "create", "nobody"],
+        &["savepoint", "nobody"],
         &["drain", "nobody"],
     ] {
         assert_eq!(code(args), Some(3), "{args:?}");
@@ -272,7 +272,7 @@ fn dry_runs_change_nothing() {
     for args in [
         ["submit", &file].as_slice(),
         &["rescale", id, "-p", "4"],
-        &["savepoint", "create", id],
+        &["savepoint", id],
         &["stop", id],
         &["stop", id, "--drain"],
         &["cancel", id],

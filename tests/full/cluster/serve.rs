@@ -76,8 +76,8 @@ fn one_process_takes_jobs_and_keeps_them_over_kill_sigterm_and_a_reboot() {
         &["events", &job],
         &["top", "--once"],
         &["checkpoint", &job, "--wait"],
-        &["savepoint", "create", &job, "--wait"],
-        &["savepoint", "list"],
+        &["savepoint", &job, "--wait"],
+        &["get", "savepoints"],
         &["rescale", &job, "-p", "2", "--dry-run"],
         &["stop", &job, "--dry-run"],
     ] {

@@ -386,11 +386,11 @@ fn restore_older_than_committed_output_is_refused_unless_allowed() {
     running.signal(libc::SIGINT);
     running.wait().expect("it stops");
     let old = old.to_str().expect("text");
-    let failed = error(run("", &["--state-dir", "state", "--restore", old]).done());
+    let failed = error(run("", &["--state-dir", "state", "--from-savepoint", old]).done());
     assert!(failed.contains("is older than the job's newest"), "{failed}");
     // Restoring an old checkpoint as a new job must fail: the epochs that the sink recorded in Kafka show that later
     // rows were already written.
-    let failed = error(run("", &["--state-dir", "other", "--restore", old]).done());
+    let failed = error(run("", &["--state-dir", "other", "--from-savepoint", old]).done());
     assert!(failed.contains("already and would be written again: start from a newer checkpoint"), "{failed}");
     assert_eq!(newest_manifest(&work.path().join("other")), 0, "what is refused leaves no checkpoint behind");
     assert_exact(client, &topics.output, 0..2000);
@@ -401,7 +401,7 @@ fn restore_older_than_committed_output_is_refused_unless_allowed() {
     running.signal(libc::SIGINT);
     running.wait().expect("it stops");
     assert_exact(client, &topics.output, 0..3000);
-    let allowed = run(", 'sink.allow-output-rewind' = 'true'", &["--state-dir", "third", "--restore", old]);
+    let allowed = run(", 'sink.allow-output-rewind' = 'true'", &["--state-dir", "third", "--from-savepoint", old]);
     let mut running = allowed.start().expect("efctl starts");
     // Expect 5000 records: 3000 rows, plus 2000 that restoring the old checkpoint wrote again.
     running.until(|| visible.records() >= 5000).expect("rows come");
@@ -430,11 +430,11 @@ fn second_successor_of_a_checkpoint_is_refused_unless_allowed() {
     deliver(run("", &["--state-dir", "first"]), 0..100, 100);
     let (_, last) = checkpoints(&work.path().join("first")).pop_last().expect("rows are visible");
     let last = last.to_str().expect("text");
-    deliver(run("", &["--state-dir", "second", "--restore", last]), 100..200, 200);
+    deliver(run("", &["--state-dir", "second", "--from-savepoint", last]), 100..200, 200);
     deliver(run("", &["--state-dir", "second"]), 200..300, 300);
 
     // The first job's own commit marker has not moved since its last checkpoint.
-    let failed = error(run("", &["--state-dir", "third", "--restore", last]).done());
+    let failed = error(run("", &["--state-dir", "third", "--from-savepoint", last]).done());
     assert!(failed.contains("already and would be written again"), "{failed}");
     assert_exact(client, &topics.output, 0..300);
 

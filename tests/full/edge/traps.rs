@@ -70,7 +70,7 @@ fn savepoint_of_job_that_kept_running_starts_job_with_new_streams() {
     assert!(wait::until(PATIENCE, is_away), "the cloud sees that the link is cut");
     let refused = fleet.cloud.ctl.efctl(&["stop", &job, "--savepoint", "--drain"]);
     assert!(refused.code == Some(1) && refused.stderr.contains("offline: plant-a"), "{}", refused.stderr);
-    fleet.cloud.ctl.efctl(&["savepoint", "create", &job, "--wait"]).success();
+    fleet.cloud.ctl.efctl(&["savepoint", &job, "--wait"]).success();
     let savepoint = newest_savepoint(&fleet.cloud.ctl.savepoints(&job).expect("it answers")).expect("it is complete");
     fleet.cloud.ctl.efctl(&["cancel", &job, "--force", "--wait"]).success();
     fleet.sites[0].link.heal();

@@ -45,7 +45,7 @@ pub fn start(directory: &Path, failures: &str, files: &[Vec<u8>]) -> (TestCluste
 
 #[track_caller]
 pub fn until(ctl: &EfctlClient, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
-    let describe = || ctl.try_json(&["model", "describe", "m"]);
+    let describe = || ctl.try_json(&["describe", "model", "m"]);
     wait::found(PATIENCE, || describe().filter(&is_it)).unwrap_or_else(|| panic!("not {what}: {:?}", describe()))
 }
 
@@ -74,7 +74,7 @@ fn rows_are_judged_while_nothing_fails_and_swapped_classes_end_in_the_shadow() {
     cluster.efctl(&["model", "rollout", "m", "2", "--every", "1ms", "--min-rows", "200"]).success();
     let change = outcome(&cluster);
     assert!(change["message"].as_str().is_some_and(|text| text.contains("in shadow mode, guard `alerts`")), "{change}");
-    let model = cluster.json(&["model", "describe", "m"]);
+    let model = cluster.json(&["describe", "model", "m"]);
     let (shadow, differing) = (rows(&model, 2, "errors"), rows(&model, 2, "shadow.disagrees"));
     assert!(shadow > 0 && shadow == differing, "{model}");
 }
@@ -85,7 +85,7 @@ fn champion_that_a_job_cannot_load_is_reported_by_promote_get_jobs_and_why() {
     let failures = "CREATE VIEW failures AS SELECT id, ts FROM parts WHERE id < 0";
     let (cluster, id) = start(work.path(), failures, &[model(1.0), onnx::logistic(&[1.0, 1.0], 0.0)]);
     let said = |args: &[&str]| cluster.efctl(args).stdout;
-    let graph = said(&["model", "describe", "m"]);
+    let graph = said(&["describe", "model", "m"]);
     assert!(graph.lines().any(|line| line.starts_with("Graph:") && line.contains("[N, 1] →")), "{graph}");
     let promoted = said(&["model", "promote", "m", "2"]);
     assert!(promoted.contains("warning: version 2 has 2 inputs and version 1 has 1"), "{promoted}");
@@ -118,10 +118,10 @@ fn registry_alone_does_not_claim_that_no_job_uses_a_model() {
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("m.onnx"), model(1.0)).expect("writable");
     let said = |args: &[&str]| {
-        EfctlRun::new(work.path(), &[&["model", "--registry", "registry"], args].concat()).done().success().stdout
+        EfctlRun::new(work.path(), &[args, &["--registry", "registry"]].concat()).done().success().stdout
     };
-    said(&["register", "m", "m.onnx"]);
-    for output in [said(&["describe", "m"]), said(&["list"])] {
+    said(&["model", "register", "m", "m.onnx"]);
+    for output in [said(&["describe", "model", "m"]), said(&["get", "models"])] {
         assert!(output.contains("unknown") && !output.contains("none"), "{output}");
     }
 }

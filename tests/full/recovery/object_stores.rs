@@ -271,9 +271,10 @@ fn checkpoint_in_s3_is_restored_by_its_url() {
     assert!(!first.is_empty());
     // Restore the finished job's checkpoint into another S3 prefix, and into a local directory: its state must be copied there.
     let url = format!("s3://{BUCKET}/{manifest}");
-    at(&server, work, JOB, "new").args(&define).args(&["out=out", "--restore", &url]).done().success();
+    at(&server, work, JOB, "new").args(&define).args(&["out=out", "--from-savepoint", &url]).done().success();
     let sql = format!("{}{JOB}", server.options());
-    let run = EfctlRun::sql(work, &sql).args(&define).args(&["out=out", "--restore", &url, "--state-dir", "state"]);
+    let run =
+        EfctlRun::sql(work, &sql).args(&define).args(&["out=out", "--from-savepoint", &url, "--state-dir", "state"]);
     server.environment().iter().fold(run, |run, (key, value)| run.env(key, value)).done().success();
     assert_eq!(sorted(&work.join("out")), first);
 }

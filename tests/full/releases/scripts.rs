@@ -5,8 +5,8 @@
 //!
 //! | what | where |
 //! |---|---|
-//! | `run`: `-D`, `-p`, `-q`, `-` for standard input; `explain --format`; `version`, `completion` | `command_line` |
-//! | `run`: `--state-dir`, `--fresh`, `--restore`; exit code 130 | `checkpoints`, `resume` |
+//! | `run`: `-D`, `-p`, `-q`, `-` for standard input; `explain -o`; `version`, `completion` | `command_line` |
+//! | `run`: `--state-dir`, `--fresh`, `--from-savepoint`; exit code 130 | `checkpoints`, `resume` |
 //! | exit codes 1 and 2 of `run` | `bad_input` |
 //! | `--state-dir` with a URL, `SET 'state.store.…'` | `object_stores` |
 //! | `SET 'state.backend'` | `resume`, `failover` |
@@ -168,7 +168,7 @@ fn each_set_option_is_known_and_reaches_the_job() {
         let set: String = options.iter().map(|(key, value)| format!("SET '{key}' = '{value}';\n")).collect();
         let sql = format!("{set} CREATE TABLE one (n BIGINT) WITH ('connector' = 'datagen'); SELECT n FROM one;");
         std::fs::write(work.path().join("job.sql"), sql).expect("writable");
-        EfctlRun::new(work.path(), &["explain", "job.sql", "--format", "json"]).done().success()
+        EfctlRun::new(work.path(), &["explain", "job.sql", "--output", "json"]).done().success()
     };
     for options in [SET, EXPONENTIAL] {
         let done = explain(options);

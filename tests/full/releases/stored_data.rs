@@ -308,7 +308,7 @@ fn device_resumes_with_a_new_binary_and_sends_its_backlog() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let expected = unpack_third("device.tar.gz", "device-expected.ndjson.gz", &["out"], work);
-    let build = EfctlRun::new(work, &["build", "motor.sql", "--tier", "device", "-o", "motor", "--runtime"]);
+    let build = EfctlRun::new(work, &["build", "motor.sql", "--tier", "device", "--output-file", "motor", "--runtime"]);
     build.arg(program::runtime()).done().success();
     let (_parent, address) = serve(work, "parent");
     let mut command = Command::new(work.join("motor"));

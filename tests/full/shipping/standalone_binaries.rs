@@ -117,7 +117,7 @@ fn efctl_build_names_missing_feature_and_runtime_that_has_it() {
     let fits = format!("{plain} SELECT k, COUNT(*) FROM t GROUP BY k");
     refused(try_build(work, &fits, &["--runtime", "lean", "--for", "armv7"]), &["is for armv7"]);
     refused(try_build(work, &fits, &["--runtime", "lean.c"]), &["not a complete EdgeFlow runtime"]);
-    refused(try_build(work, &fits, &["--runtime", "lean", "-o", "pump.sql"]), &["the job's SQL file"]);
+    refused(try_build(work, &fits, &["--runtime", "lean", "--output-file", "pump.sql"]), &["the job's SQL file"]);
     assert!(!work.join("pump").exists());
     build(work, &fits, &["--runtime", "lean"]);
     refused(EfctlRun::program("ef-runtime", &TestHost::loopback(), work, &[]).done(), &["no job"]);

@@ -117,7 +117,7 @@ fn totals_equal_the_sites_own_although_one_is_offline_one_is_killed_and_the_dete
     assert!(
         gate.play_until(|| has_switched("a") || has_switched("b")),
         "{:?}",
-        cloud.ctl.efctl(&["model", "describe", "detector"])
+        cloud.ctl.efctl(&["describe", "model", "detector"])
     );
 
     let frames_before = own("c", "frames").len();
@@ -137,7 +137,7 @@ fn totals_equal_the_sites_own_although_one_is_offline_one_is_killed_and_the_dete
     assert!(
         gate.play_until(|| names.into_iter().all(has_switched)),
         "{:?}",
-        cloud.ctl.efctl(&["model", "describe", "detector"])
+        cloud.ctl.efctl(&["describe", "model", "detector"])
     );
 
     gate.release_video(3_600_000);

@@ -1,7 +1,7 @@
 //! Reads and writes through all coordinators are linearizable while the network is partitioned.
 //!
 //! A register is a set of tokens named `hKEY-VALUE`. Its only writer creates them in ascending order, and its value is the
-//! highest one listed. One `efctl token list` therefore reads all registers.
+//! highest one listed. One `efctl get tokens` therefore reads all registers.
 
 use crate::full::cluster::coordinators::{isolate, network, scale};
 use ef_tests::ctl::EfctlClient;
@@ -57,7 +57,7 @@ impl Round {
         let mut reads = Vec::new();
         while !self.is_over.load(SeqCst) {
             let called = self.now();
-            let Some(tokens) = ctl.try_json(&["token", "list"]) else { continue };
+            let Some(tokens) = ctl.try_json(&["get", "tokens"]) else { continue };
             let (returned, mut values) =
                 (self.now(), self.keys().map(|key| (key, 0)).collect::<BTreeMap<usize, u64>>());
             let names = tokens.as_array().into_iter().flatten().filter_map(|token| token["name"].as_str());

@@ -42,7 +42,7 @@ fn three_sites_reach_the_central_weights_despite_a_cut_link_and_kills() {
         std::fs::rename(directory.join(file), directory.join("in").join(file)).expect("writable");
     };
     let await_version = |cloud: &ServeProcess, rows: usize, weights: &[f64]| {
-        let newest = || cloud.ctl.try_json(&["model", "describe", "failure"])?["versions"].as_array()?.last().cloned();
+        let newest = || cloud.ctl.try_json(&["describe", "model", "failure"])?["versions"].as_array()?.last().cloned();
         let error = |version: &Value| {
             let found = version["parameters"].as_array().into_iter().flatten().skip(11).filter_map(Value::as_f64);
             found.zip(weights).map(|(found, central)| (found - central).abs()).fold(0.0, f64::max)

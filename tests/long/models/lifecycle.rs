@@ -164,7 +164,7 @@ impl LifecycleFixture {
         let found = wait::found(PATIENCE, || {
             self.plants.iter_mut().for_each(Plant::feed);
             wait::nap(Duration::from_millis(100));
-            last = ctl.try_json(&["model", "describe", "failure"]);
+            last = ctl.try_json(&["describe", "model", "failure"]);
             last.clone().filter(&is_it)
         });
         let found = found.unwrap_or_else(|| panic!("not {what}: {last:?}"));
@@ -232,7 +232,7 @@ fn model_is_trained_in_cloud_rolled_out_evaluated_and_rolled_back() {
     // A site that loses its link during a model rollout stops the rollout based on its own evaluation counts, and
     // reports that to the cloud later.
     circle.roll_out("2", &["--steps", "50%", "--sites", "site=c", "--every", "1h"]);
-    let describe = || circle.fleet.cloud.ctl.json(&["model", "describe", "failure"]);
+    let describe = || circle.fleet.cloud.ctl.json(&["describe", "model", "failure"]);
     assert!(wait::until(PATIENCE, || sites_with(&describe(), 3, 2) == ["c"]), "{}", describe());
     circle.fleet.sites[2].link.cut();
     circle.until("withdrawn", Some(2), |it| it["change"]["kind"] == "ROLLBACK" && sites_with(it, 3, 0) == [""]);

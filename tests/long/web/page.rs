@@ -123,10 +123,10 @@ fn page_has_the_login_and_the_roles_of_the_api() {
     let operator = token(&["--role", "operator", "--name", "bert"]);
     let given = json!({ "url": format!("https://{}/", cluster.http()), "viewer": viewer, "operator": operator });
     scenes.play("login", given, |_| {
-        let tokens = cluster.json(&["token", "list"]);
+        let tokens = cluster.json(&["get", "tokens"]);
         let anna =
             tokens.as_array().expect("a list").iter().find(|token| token["name"] == "anna").expect("it was made");
-        cluster.efctl(&["token", "revoke", anna["id"].as_str().expect("an id")]).success();
+        cluster.efctl(&["delete", "token", anna["id"].as_str().expect("an id")]).success();
     });
 }
 

@@ -103,8 +103,8 @@ fn cases() -> Vec<Case> {
         cases.push(Case { name, sql: format!("{SENSOR}SELECT * FROM sensor;"), args, code, says });
     };
     with_args("state directory that is a file", &["--state-dir", "sensor.ndjson/state"], 1, &["sensor.ndjson/state"]);
-    with_args("corrupt manifest", &["--restore", "corrupt"], 1, &["corrupt"]);
-    with_args("missing checkpoint", &["--restore", "nowhere"], 1, &["nowhere"]);
+    with_args("corrupt manifest", &["--from-savepoint", "corrupt"], 1, &["corrupt"]);
+    with_args("missing checkpoint", &["--from-savepoint", "nowhere"], 1, &["nowhere"]);
     with_args("state directory of a scheme that is not built in", &["--state-dir", "ftp://x/y"], 1, &["ftp"]);
     with_args("bad size", &["--memory", "lots"], 2, &["--memory"]);
     with_args("no parallelism", &["-p", "0"], 2, &["0"]);

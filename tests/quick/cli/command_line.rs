@@ -122,7 +122,7 @@ fn explain_writes_text_json_and_dot() {
                WHERE `de\"vice` <> 'a\\b' GROUP BY `de\"vice`, window_start, window_end;";
     std::fs::write(work.path().join("job.sql"), sql).expect("writable");
     let explain = |format: &str| {
-        EfctlRun::new(work.path(), &["explain", "job.sql", "-p", "2", "--format", format]).done().success().stdout
+        EfctlRun::new(work.path(), &["explain", "job.sql", "-p", "2", "--output", format]).done().success().stdout
     };
     let text = explain("text");
     for word in ["Sink(result", "WindowAggregate", "Source(sensor", "hash("] {

@@ -172,7 +172,7 @@ fn checkpoint_resumes_at_any_parallelism_and_from_another_state_directory() {
         }
         let checkpoint = newest_checkpoint(&origin.path().join("state")).expect("a checkpoint");
         let checkpoint = checkpoint.to_str().expect("text");
-        again("restored elsewhere", backend, &["--state-dir", "other", "--restore", checkpoint, "-p", "2"]);
+        again("restored elsewhere", backend, &["--state-dir", "other", "--from-savepoint", checkpoint, "-p", "2"]);
         // The restored state is copied completely into the new directory, so the job can resume without the old one.
         if parallelism == "1" {
             let other = if backend == "memory" { ef_tests::STATE_BACKEND } else { "memory" };

@@ -86,6 +86,6 @@ fn labels_show_expressions_as_sql() {
 
     let text = call_efctl(work.path(), &["explain", "-p", "2"], sql).success().stdout;
     assert!(text.contains(keys) && !INTERNALS.iter().any(|word| text.contains(word)), "{text}");
-    let json = call_efctl(work.path(), &["explain", "--format", "json"], sql).success().stdout;
+    let json = call_efctl(work.path(), &["explain", "--output", "json"], sql).success().stdout;
     assert!(json.contains("GroupAggregate(by t.n % Int64(5), "), "scripts rely on the released names: {json}");
 }

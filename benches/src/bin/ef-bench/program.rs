@@ -237,7 +237,7 @@ impl Bench<'_> {
         }
 
         let mut build = Command::new(self.efctl);
-        build.arg("build").arg(file).arg("-o").arg(&program);
+        build.arg("build").arg(file).arg("--output-file").arg(&program);
         if let Some(runtime) = &self.args.runtime {
             build.arg("--runtime").arg(runtime);
         }

@@ -6,7 +6,7 @@ pub mod specs;
 use super::exit::Exit;
 use super::format::OutputArgs;
 use super::session::CliSession;
-use super::wait::{self, WaitArgs};
+use super::wait::WaitArgs;
 use ef_client::includes::locate_message;
 use ef_client::show::human;
 use ef_proto::wire::generated::control::{ApplyRequest, ApplyResponse, ApplyResult, JobSpec};
@@ -21,6 +21,9 @@ pub const IN_PROGRESS: &str = "IN_PROGRESS";
 pub const REFUSED: &str = "REFUSED";
 
 const DEFAULT_OWNER: &str = "efctl";
+
+/// How long `apply` waits unless --wait is given.
+const DEFAULT_WAIT: Duration = Duration::from_secs(5 * 60);
 
 #[derive(clap::Args)]
 #[command(after_help = "Without --wait, the command waits for five minutes. --wait=false takes only the first step.")]
@@ -42,8 +45,6 @@ pub struct ApplyArgs {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitArgs,
-    #[arg(long, hide = true, default_value = "5min", value_parser = wait::limit, conflicts_with = "wait")]
-    timeout: Duration,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -116,7 +117,7 @@ async fn repeat_request(
     session: &mut CliSession,
 ) -> Result<(), Exit> {
     let started = Instant::now();
-    let limit = if args.wait.is_given() { args.wait.limit().unwrap_or(Duration::MAX) } else { args.timeout };
+    let limit = if args.wait.is_given() { args.wait.limit().unwrap_or(Duration::MAX) } else { DEFAULT_WAIT };
     let mut refused = Vec::new();
     // The last line that was printed for each job.
     let mut printed: BTreeMap<String, String> = BTreeMap::new();

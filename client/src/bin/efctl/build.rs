@@ -27,7 +27,7 @@ pub struct BuildArgs {
     #[command(flatten)]
     job: JobArgs,
     /// The binary to write (default: the SQL file's name without .sql)
-    #[arg(long = "output-file", alias = "output", short_alias = 'o', value_name = "FILE")]
+    #[arg(long = "output-file", value_name = "FILE")]
     output: Option<PathBuf>,
     /// CPU architecture of the target machine (default: that of this machine)
     #[arg(long = "for", value_name = "PROCESSOR", value_parser = processor)]

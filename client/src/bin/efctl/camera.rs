@@ -51,7 +51,7 @@ pub struct LookArgs {
     #[arg(long, value_name = "POINTS", value_parser = CountingLine::parse)]
     line: Vec<CountingLine>,
     /// The JPEG or PNG file to write
-    #[arg(long = "output-file", alias = "output", short_alias = 'o', value_name = "FILE", default_value = "look.jpg")]
+    #[arg(long = "output-file", value_name = "FILE", default_value = "look.jpg")]
     output: PathBuf,
 }
 

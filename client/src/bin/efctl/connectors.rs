@@ -1,6 +1,5 @@
 //! `efctl get connectors` and `efctl describe connector`: list the connectors and formats, or the options of one of them.
 
-use super::exit::{self, Exit};
 use super::format::{ListFormat, document};
 use clap::builder::PossibleValuesParser;
 use ef_client::show::human::or_nothing;
@@ -9,20 +8,6 @@ use ef_proto::connector::{OptionSpec, SITE};
 use ef_worker::connector::{ConnectorInfo, FORMATS, TableUse, all, find_connector};
 use ef_worker::format::options::lists as option_lists;
 use serde_json::{Value, json};
-
-#[derive(clap::Args)]
-pub struct ConnectorsArgs {
-    /// Show the options of this connector or format, with their defaults
-    #[arg(value_parser = list_names())]
-    name: Option<String>,
-    /// Output format
-    #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
-    output: ListFormat,
-}
-
-pub fn run(args: ConnectorsArgs) -> Result<(), Exit> {
-    exit::print(&format_connectors(args.name, args.output))
-}
 
 pub fn list_names() -> PossibleValuesParser {
     PossibleValuesParser::new(all().chain(FORMATS).map(|about| about.name))

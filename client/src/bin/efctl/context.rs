@@ -17,13 +17,6 @@ pub struct ContextArgs {
 
 #[derive(Subcommand)]
 enum ContextCommand {
-    /// The same as `efctl get contexts`
-    #[command(hide = true, alias = "ls")]
-    List {
-        /// Output format
-        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
-        output: ListFormat,
-    },
     /// Make this the current context for later commands
     Use {
         name: String,
@@ -36,18 +29,11 @@ enum ContextCommand {
         #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
         output: ListFormat,
     },
-    /// The same as `efctl delete context`
-    #[command(hide = true, alias = "rm")]
-    Delete { name: String },
 }
 
 /// Runs an `efctl context` subcommand and returns the text to print.
 pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Result<String, Error> {
     match args.what {
-        ContextCommand::List { output } => {
-            let contexts = store.read()?;
-            Ok(format_contexts(&contexts.contexts, &contexts, output))
-        }
         ContextCommand::Show { output } => {
             let contexts = store.read()?;
             let none = || Error::new(ErrorCode::NotFound, "no context is in use; `efctl context use NAME` chooses one");
@@ -63,10 +49,6 @@ pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Res
             let document = convert_to_json(&context, contexts);
             Ok(format::format_output(&document, output.format, |_| format!("context {name} is in use\n")))
         }),
-        ContextCommand::Delete { name } => {
-            store.change(|contexts| contexts.delete(&name))?;
-            Ok(format!("context {name} deleted\n"))
-        }
     }
 }
 

@@ -7,7 +7,6 @@ use clap::{ArgMatches, Command};
 use ef_client::show::human;
 use ef_proto::connector::edit_distance;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 /// Mistaken beginnings of a command, each with its correction; the first that parses is suggested. `$1` and `$2` match
 /// any word that is not a flag, `$n` an integer, and `$sql` the name of a SQL file.
@@ -27,6 +26,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("kill", "cancel"),
     ("cancel $1 --savepoint|-s", "stop $1 --savepoint"),
     ("rescale|scale $1 $n", "rescale $1 -p $n"),
+    ("scale", "rescale"),
     ("create|take|trigger savepoint", "savepoint"),
     ("create|take|trigger checkpoint", "checkpoint"),
     ("checkpoint create", "checkpoint"),
@@ -39,10 +39,11 @@ const COMMANDS: &[(&str, &str)] = &[
     ("get events", "events"),
     ("get logs", "logs"),
     ("status", "why"),
+    ("revoke worker|site", "delete member"),
     ("rm|remove|revoke", "delete"),
     ("$1 list|ls", "get $1"),
     ("$1 show|describe", "describe $1"),
-    ("$1 delete|rm", "delete $1"),
+    ("$1 delete|rm|revoke", "delete $1"),
     ("job|jobs $1", "$1"),
     ("$1 job $2", "$1 $2"),
     ("cordon worker", "cordon"),
@@ -60,6 +61,8 @@ const FLAGS: &[(&str, &str)] = &[
     ("--detach|-d|--no-wait", "--wait=false"),
     ("--json", "-o json"),
     ("--format", "-o"),
+    ("-o|--output", "--output-file"),
+    ("--last", "--tail"),
     ("--replicas", "-p"),
     ("-s|--restore|--savepoint|--fromSavepoint", "--from-savepoint"),
     ("--state", "--state-dir"),
@@ -208,12 +211,6 @@ pub fn list_warnings(matches: &ArgMatches) -> Vec<String> {
         for flag in ["coordinator", "context"].into_iter().filter(|flag| matches.contains_id(flag)) {
             warnings.push(format!("--{flag} is ignored, because `efctl {name}` works on this machine{remedy}"));
         }
-    }
-
-    if let Ok(Some(file)) = arguments.try_get_one::<PathBuf>("output")
-        && let Some(format @ ("json" | "yaml")) = file.to_str()
-    {
-        warnings.push(format!("this command writes a file, which is named `{format}` here; -o means --output-file"));
     }
 
     let definitions = arguments.try_get_many::<(String, String)>("define").ok().flatten();

@@ -151,7 +151,7 @@ async fn delete_job(name: &str, dry_run: bool, wait: WaitArgs, session: &mut Cli
     Ok(())
 }
 
-pub async fn delete_release(version: &str, dry_run: bool, session: &mut CliSession) -> Result<(), Exit> {
+async fn delete_release(version: &str, dry_run: bool, session: &mut CliSession) -> Result<(), Exit> {
     let response = session.client.delete_release(DeleteReleaseRequest { version: version.into(), dry_run }).await?;
     session.report(&response, describe_deletion("release", version, dry_run))
 }

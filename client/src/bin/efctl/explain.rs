@@ -17,7 +17,7 @@ pub struct ExplainArgs {
     #[command(flatten)]
     job: JobArgs,
     /// Output format
-    #[arg(short = 'o', long = "output", alias = "format", value_enum, default_value = "text")]
+    #[arg(short = 'o', long = "output", value_enum, default_value = "text")]
     format: ExplainOutputFormat,
     /// Ask the coordinator how it would divide the job among its sites, and show the plan of each location
     #[arg(long)]

@@ -136,13 +136,6 @@ enum Command {
     #[cfg(not(feature = "embedded"))]
     #[command(hide = true)]
     Camera(missing::MissingCommandArgs),
-    /// The same as `efctl get connectors`
-    #[cfg(feature = "small")]
-    #[command(hide = true, alias = "connector")]
-    Connectors(connectors::ConnectorsArgs),
-    #[cfg(not(feature = "small"))]
-    #[command(hide = true)]
-    Connectors(missing::MissingCommandArgs),
     /// Run a demo job on simulated pumps: cleaning, windows, a model, alerts
     #[cfg(feature = "small")]
     Demo(demo::DemoArgs),
@@ -217,7 +210,6 @@ enum RemoteCommand {
     #[command(visible_alias = "models")]
     Model(model::ModelArgs),
     /// Change the parallelism of a running job
-    #[command(alias = "scale")]
     Rescale(rescale::RescaleArgs),
     /// Stop a job gracefully after a final checkpoint, optionally with a savepoint
     Stop(stop::StopArgs),
@@ -241,9 +233,6 @@ enum RemoteCommand {
     Set(site_settings::SetArgs),
     /// Delete a job, savepoint, worker, coordinator, site, release, member, token or context
     Delete(delete::DeleteArgs),
-    /// The same as `efctl delete member`
-    #[command(hide = true)]
-    Revoke(revoke::RevokeArgs),
     /// Show or replace the cluster's root certificate
     Ca(ca::CaArgs),
     /// Show the audit log, and check that it was not altered
@@ -269,13 +258,12 @@ impl RemoteCommand {
             | RemoteCommand::Logs(_)
             | RemoteCommand::Top(_) => false,
             RemoteCommand::Audit(_) | RemoteCommand::Tail(_) | RemoteCommand::Why(_) => false,
-            RemoteCommand::Savepoint(args) => args.changes(),
             RemoteCommand::Model(args) => args.changes(),
-            RemoteCommand::Token(args) => args.changes(),
             RemoteCommand::Ca(args) => args.changes(),
             RemoteCommand::Upgrade(args) => args.changes(),
             RemoteCommand::Label(_) | RemoteCommand::Set(_) => true,
             RemoteCommand::Submit(_)
+            | RemoteCommand::Savepoint(_)
             | RemoteCommand::Checkpoint(_)
             | RemoteCommand::Rescale(_)
             | RemoteCommand::Stop(_)
@@ -285,7 +273,7 @@ impl RemoteCommand {
             | RemoteCommand::Uncordon(_)
             | RemoteCommand::Drain(_)
             | RemoteCommand::Delete(_)
-            | RemoteCommand::Revoke(_) => true,
+            | RemoteCommand::Token(_) => true,
         }
     }
 
@@ -318,7 +306,6 @@ impl RemoteCommand {
             RemoteCommand::Label(args) => site_settings::label(args, session).await,
             RemoteCommand::Set(args) => site_settings::set(args, session).await,
             RemoteCommand::Delete(args) => delete::run(args, session).await,
-            RemoteCommand::Revoke(args) => revoke::run(args, session).await,
             RemoteCommand::Ca(args) => ca::run(args, session).await,
             RemoteCommand::Audit(args) => audit::run(args, session).await,
         }
@@ -366,8 +353,6 @@ fn main() -> ExitCode {
         #[cfg(feature = "small")]
         Command::Explain(args) => explain::run(args),
         #[cfg(feature = "small")]
-        Command::Connectors(args) => connectors::run(args),
-        #[cfg(feature = "small")]
         Command::Demo(args) => demo::run(args),
         #[cfg(feature = "small")]
         Command::Cluster(args) => block_on(cluster::run(args)),
@@ -377,8 +362,6 @@ fn main() -> ExitCode {
         Command::Run(_) => Err(missing::run("run")),
         #[cfg(not(feature = "small"))]
         Command::Explain(_) => Err(missing::run("explain")),
-        #[cfg(not(feature = "small"))]
-        Command::Connectors(_) => Err(missing::run("connectors")),
         #[cfg(not(feature = "small"))]
         Command::Demo(_) => Err(missing::run("demo")),
         #[cfg(not(feature = "small"))]

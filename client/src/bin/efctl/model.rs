@@ -11,12 +11,9 @@ mod samples;
 #[cfg(feature = "embedded")]
 pub use images::StepsArgs;
 
-use super::describe::describe_model;
 use super::exit::Exit;
-use super::format::{DescribeFormat, ListFormat, document, value};
-use super::get;
+use super::format::{ListFormat, document, value};
 use super::registry::RegistryArgs;
-use super::resources::ResourceQuery;
 use super::session::CliSession;
 use clap::Subcommand;
 use ef_client::show::models;
@@ -36,26 +33,11 @@ enum ModelSubcommand {
     /// Store a model file as the next version; the first one becomes the champion
     #[cfg(feature = "small")]
     Register(Box<files::RegisterModelArgs>),
-    /// The same as `efctl get models`
-    #[command(hide = true, alias = "ls")]
-    List {
-        /// Output format
-        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
-        output: ListFormat,
-    },
-    /// The same as `efctl describe model`
-    #[command(hide = true)]
-    Describe {
-        model: String,
-        /// Output format
-        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
-        output: DescribeFormat,
-    },
     /// Show what was changed, when, by whom and why
     History {
         model: String,
         /// Number of most recent entries to show, at most 1000
-        #[arg(long = "tail", alias = "last", value_name = "N", default_value_t = 50)]
+        #[arg(long = "tail", value_name = "N", default_value_t = 50)]
         last: u32,
         /// Output format
         #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
@@ -74,7 +56,7 @@ enum ModelSubcommand {
         #[arg(default_value = CHAMPION)]
         version: String,
         /// The file to write (default: MODEL-NUMBER.onnx or .tflite)
-        #[arg(long = "output-file", alias = "output", short_alias = 'o', value_name = "FILE")]
+        #[arg(long = "output-file", value_name = "FILE")]
         output: Option<PathBuf>,
     },
     /// Run a version on the rows of a CSV file and print one JSON object per row
@@ -84,13 +66,7 @@ enum ModelSubcommand {
 
 impl ModelArgs {
     pub fn changes(&self) -> bool {
-        let reads = matches!(
-            self.what,
-            ModelSubcommand::List { .. }
-                | ModelSubcommand::Describe { .. }
-                | ModelSubcommand::History { .. }
-                | ModelSubcommand::Pull { .. }
-        );
+        let reads = matches!(self.what, ModelSubcommand::History { .. } | ModelSubcommand::Pull { .. });
         !reads && self.registry.uses_coordinator()
     }
 }
@@ -107,13 +83,6 @@ pub async fn run(args: ModelArgs, session: &mut CliSession) -> Result<(), Exit> 
         ModelSubcommand::Register(args) => files::register(*args, &registry, session).await,
         #[cfg(feature = "small")]
         ModelSubcommand::Test(args) => files::test(args, &registry, session).await,
-        ModelSubcommand::List { output } => {
-            get::print_resources(&ResourceQuery::Models { name: None, registry: args.registry }, output, session).await
-        }
-        ModelSubcommand::Describe { model, output } => {
-            let description = describe_model(&model, &args.registry, output, session).await?;
-            session.print(&description)
-        }
         ModelSubcommand::History { model, last, output } => {
             let changes = registry.history(&model, last).await?;
             match output {

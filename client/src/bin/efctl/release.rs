@@ -1,15 +1,13 @@
-//! `efctl release`: creates a signing key, signs binaries, and manages the releases that a coordinator offers to its sites.
+//! `efctl release`: creates a signing key, signs binaries, and uploads the releases that a coordinator offers to its sites.
 
 use super::connection::ConnectionArgs;
-use super::delete::delete_release;
 use super::exit::{self, Exit};
-use super::format::{DescribeFormat, OutputArgs, format_output};
-use super::resources::tabulate_releases;
+use super::format::OutputArgs;
 use super::session::CliSession;
 use clap::Subcommand;
 use ef_client::show::human;
 use ef_coordinator::fleet::package;
-use ef_proto::wire::generated::control::{AddReleaseRequest, ListReleasesRequest};
+use ef_proto::wire::generated::control::AddReleaseRequest;
 use ef_tls::ReleaseSigningKey;
 use std::fs::File;
 use std::io::Write;
@@ -45,7 +43,7 @@ enum ReleaseCommand {
         #[arg(long, value_parser = ["x86_64", "aarch64", "arm"])]
         architecture: Option<String>,
         /// The file to write (default: edgeflow-VERSION-ARCHITECTURE.release)
-        #[arg(long = "output-file", alias = "output", short_alias = 'o', value_name = "FILE")]
+        #[arg(long = "output-file", value_name = "FILE")]
         output: Option<PathBuf>,
     },
     /// Upload a signed release to the coordinator
@@ -54,22 +52,6 @@ enum ReleaseCommand {
         file: PathBuf,
         #[command(flatten)]
         output: OutputArgs,
-    },
-    /// The same as `efctl get releases`
-    #[command(hide = true)]
-    List {
-        /// Output format
-        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
-        output: DescribeFormat,
-    },
-    /// The same as `efctl delete release`
-    #[command(hide = true)]
-    Delete {
-        /// The version, from `efctl get releases`
-        version: String,
-        /// Check that the version can be deleted without deleting it
-        #[arg(long)]
-        dry_run: bool,
     },
 }
 
@@ -132,15 +114,6 @@ pub async fn run(args: ReleaseArgs, connection: &ConnectionArgs) -> Result<(), E
                 rest = payload.get(answer.received as usize..).unwrap_or_default();
             }
             session.report(&release, format_args!("release {} for {} added", release.version, release.architecture))
-        }
-        ReleaseCommand::List { output } => {
-            let mut session = CliSession::open(connection)?;
-            let listed = session.client.list_releases(ListReleasesRequest {}).await?;
-            session
-                .print(&format_output(&listed, output, |listed| tabulate_releases(&listed.releases, false).to_string()))
-        }
-        ReleaseCommand::Delete { version, dry_run } => {
-            delete_release(&version, dry_run, &mut CliSession::for_change(connection)?).await
         }
     }
 }

@@ -22,13 +22,7 @@ pub async fn find(job: &str, session: &mut CliSession) -> Result<Job, Exit> {
         )));
     }
     warn_of_namesakes(job, &found.id, session).await;
-
-    match found.revision {
-        0 => Err(Exit::Failed(
-            "the coordinator is of an older version, which cannot replace jobs; update it first".into(),
-        )),
-        _ => Ok(found),
-    }
+    Ok(found)
 }
 
 /// Waits for the outcome of replacing a job by its new revision. If `wait` is None, only reports that the replacement

@@ -1,4 +1,4 @@
-//! Revokes members and tokens, for `efctl delete` and the hidden `efctl revoke worker|site NAME`.
+//! Revokes members and tokens, for `efctl delete`.
 
 use super::exit::Exit;
 use super::resources::select_by_name;
@@ -8,23 +8,10 @@ use clap::ValueEnum;
 use ef_client::show::human;
 use ef_proto::wire::generated::access::*;
 
-#[derive(clap::Args)]
-pub struct RevokeArgs {
-    role: MemberRole,
-    name: String,
-    /// Check that the member exists without revoking it
-    #[arg(long)]
-    dry_run: bool,
-}
-
 #[derive(Clone, Copy, ValueEnum)]
 pub enum MemberRole {
     Worker,
     Site,
-}
-
-pub async fn run(args: RevokeArgs, session: &mut CliSession) -> Result<(), Exit> {
-    revoke_member(args.name, Some(args.role), args.dry_run, session).await
 }
 
 pub async fn revoke_member(

@@ -1,70 +1,19 @@
 //! `efctl savepoint JOB`. Savepoints are checkpoints that the user owns and deletes.
 
-use super::consent::ConsentArgs;
-use super::describe;
 use super::exit::Exit;
-use super::format::{DescribeFormat, ListFormat, OutputArgs};
-use super::get;
+use super::format::OutputArgs;
 use super::location::{absolute, absolute_directory};
 use super::namesakes::warn_of_namesakes;
-use super::resources::ResourceQuery;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
-use clap::Subcommand;
 use ef_client::show::human;
 use ef_proto::status::SavepointStatus;
 use ef_proto::wire::generated::control::*;
 
 #[derive(clap::Args)]
-#[command(subcommand_negates_reqs = true, override_usage = "efctl savepoint [OPTIONS] <JOB> [DIR]")]
 pub struct SavepointArgs {
-    #[command(flatten)]
-    create: CreateSavepointArgs,
-    #[command(subcommand)]
-    what: Option<SavepointCommand>,
-}
-
-// Released spellings, which scripts may use.
-#[derive(Subcommand)]
-enum SavepointCommand {
-    /// The same as `efctl savepoint JOB`
-    #[command(hide = true)]
-    Create(CreateSavepointArgs),
-    /// The same as `efctl get savepoints`
-    #[command(hide = true, alias = "ls")]
-    List {
-        job: Option<String>,
-        /// Output format
-        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
-        output: ListFormat,
-    },
-    /// The same as `efctl describe savepoint`
-    #[command(hide = true)]
-    Describe {
-        #[arg(value_name = "ID|PATH")]
-        savepoint: String,
-        /// Output format
-        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "text")]
-        output: DescribeFormat,
-    },
-    /// The same as `efctl delete savepoint`
-    #[command(hide = true, aliases = ["delete", "rm"])]
-    Dispose {
-        #[arg(value_name = "ID|PATH")]
-        savepoint: String,
-        /// Check whether the savepoint can be deleted without deleting it
-        #[arg(long)]
-        dry_run: bool,
-        #[command(flatten)]
-        consent: ConsentArgs,
-    },
-}
-
-#[derive(clap::Args)]
-struct CreateSavepointArgs {
     /// Job id or name
-    #[arg(required = true)]
-    job: Option<String>,
+    job: String,
     /// Directory or URL to create the savepoint in (default: the job's savepoint directory, or beside its checkpoints)
     #[arg(value_name = "DIR")]
     directory: Option<String>,
@@ -77,38 +26,10 @@ struct CreateSavepointArgs {
     output: OutputArgs,
 }
 
-impl SavepointArgs {
-    pub fn changes(&self) -> bool {
-        !matches!(self.what, Some(SavepointCommand::List { .. } | SavepointCommand::Describe { .. }))
-    }
-}
-
 pub async fn run(args: SavepointArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let Some(command) = args.what else { return create(args.create, session).await };
-
-    // Otherwise `savepoint --dry-run dispose ID` would delete the savepoint.
-    let CreateSavepointArgs { job, dry_run, wait, output, .. } = args.create;
-    if job.is_some() || dry_run || wait.is_given() || output.format != DescribeFormat::Text {
-        return Err(Exit::Usage("`create`, `list`, `describe` and `dispose` must directly follow `savepoint`".into()));
-    }
-
-    match command {
-        SavepointCommand::Create(args) => create(args, session).await,
-        SavepointCommand::List { job, output } => {
-            get::print_resources(&ResourceQuery::Savepoints { job }, output, session).await
-        }
-        SavepointCommand::Describe { savepoint, output } => describe::savepoint(&savepoint, output, session).await,
-        SavepointCommand::Dispose { savepoint, dry_run, consent } => {
-            delete_savepoint(&savepoint, dry_run, consent.codes, session).await
-        }
-    }
-}
-
-async fn create(args: CreateSavepointArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CreateSavepointArgs { job, directory, dry_run, wait, output } = args;
+    let SavepointArgs { job: name, directory, dry_run, wait, output } = args;
     session.format = output.format;
 
-    let name = job.unwrap_or_default();
     let directory = directory.unwrap_or_default();
     if wait.is_wanted() && wait::limit(&directory).is_ok() {
         session.tell(format_args!(

@@ -27,9 +27,6 @@ pub struct SubmitArgs {
     /// Replace the SQL of this job (id or name): it resumes with its state, and rolls back if the new revision does not start
     #[arg(long, value_name = "JOB")]
     replace: Option<String>,
-    /// The same as --wait=false
-    #[arg(long, hide = true, requires = "replace", conflicts_with_all = ["wait", "dry_run"])]
-    detach: bool,
     /// Start with the state of this savepoint, or of a checkpoint by its path. `latest` is the newest savepoint of
     /// a job with the same name
     #[arg(long, value_name = "ID|PATH")]
@@ -140,7 +137,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         list_consequences(&response).iter().for_each(|line| session.tell(line));
     }
     if replaces {
-        let wait = Some(args.wait.or_unlimited()).filter(|wait| wait.is_wanted() && !args.detach && !args.dry_run);
+        let wait = Some(args.wait.or_unlimited()).filter(|wait| wait.is_wanted() && !args.dry_run);
         return replace::outcome(&response, wait, session).await;
     }
 

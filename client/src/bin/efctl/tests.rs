@@ -7,8 +7,6 @@ mod jobs;
 mod output;
 #[cfg(feature = "embedded")]
 mod reference;
-#[cfg(feature = "embedded")]
-mod released;
 mod sites;
 mod state;
 mod workers;
@@ -158,9 +156,9 @@ async fn whatever_does_not_exist_is_exit_code_3() {
         &["events", "no"],
         &["logs", "no", "--tail", "3"],
         &["checkpoint", "no", "--wait"],
-        &["savepoint", "create", "no"],
-        &["savepoint", "list", "no"],
-        &["savepoint", "dispose", "no"],
+        &["savepoint", "no"],
+        &["get", "savepoints", "no"],
+        &["delete", "savepoint", "no"],
         &["rescale", "no", "-p", "2"],
         &["stop", "no", "--wait"],
         &["cancel", "no"],
@@ -189,8 +187,8 @@ async fn a_dry_run_is_passed_on_to_the_coordinator() {
     let commands: [(&str, &[&str]); 11] = [
         ("delete_site", &["delete", "site", "plant-a"]),
         ("trigger_checkpoint", &["checkpoint", "pumps"]),
-        ("create_savepoint", &["savepoint", "create", "pumps"]),
-        ("dispose_savepoint", &["savepoint", "dispose", "sp-1"]),
+        ("create_savepoint", &["savepoint", "pumps"]),
+        ("dispose_savepoint", &["delete", "savepoint", "sp-1"]),
         ("rescale_job", &["rescale", "pumps", "-p", "3"]),
         ("stop_job", &["stop", "pumps", "--savepoint"]),
         ("cancel_job", &["cancel", "pumps"]),
@@ -246,7 +244,7 @@ async fn errors_of_the_coordinator_have_exit_codes() {
 
 #[test]
 fn arguments_that_make_no_sense_are_usage_errors() {
-    let wrong: [&[&str]; 16] = [
+    let wrong: [&[&str]; 14] = [
         &["get"],
         &["get", "checkpoints"],
         &["rescale", "pumps"],
@@ -258,8 +256,6 @@ fn arguments_that_make_no_sense_are_usage_errors() {
         &["submit", "a.sql", "--allow-non-restored-state"],
         &["submit", "a.sql", "--replace", "j", "--name", "n"],
         &["submit", "a.sql", "--replace", "j", "--from-savepoint", "s"],
-        &["submit", "a.sql", "--replace", "j", "--detach", "--wait"],
-        &["submit", "a.sql", "--detach"],
         &["describe", "checkpoint", "pumps", "last"],
         &["cluster", "start", "--tier", "orbit"],
         &["top", "everything"],
@@ -276,7 +272,7 @@ fn arguments_that_make_no_sense_are_usage_errors() {
         &["stop", "pumps", "--savepoint=/tmp/x", "--wait"],
         &["rescale", "pumps", "-p", "2", "--operator", "a=1", "--operator", "b=2"],
         &["cluster", "start", "--tier", "gateway:hall-1", "--tier", "cloud", "--port", "0"],
-        &["sp", "ls"],
+        &["sp", "pumps"],
         &["submit", "a.sql", "--replace", "j", "--allow-non-restored-state", "--dry-run"],
     ];
     for args in right {

@@ -1,10 +1,7 @@
 //! `efctl token`: creates join tokens for machines and login tokens for users and tools, and confirms them after a restore.
 
 use super::exit::Exit;
-use super::format::{DescribeFormat, ListFormat, OutputArgs};
-use super::get;
-use super::resources::ResourceQuery;
-use super::revoke::revoke_token;
+use super::format::{DescribeFormat, OutputArgs};
 use super::session::CliSession;
 use super::wait;
 use clap::{Subcommand, ValueEnum};
@@ -33,21 +30,6 @@ enum TokenCommand {
         dry_run: bool,
         #[command(flatten)]
         output: OutputArgs,
-    },
-    /// The same as `efctl get tokens`
-    #[command(hide = true, alias = "ls")]
-    List {
-        /// Output format
-        #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
-        output: ListFormat,
-    },
-    /// The same as `efctl delete token`
-    #[command(hide = true)]
-    Revoke {
-        id: String,
-        /// Check that the token exists without revoking it
-        #[arg(long)]
-        dry_run: bool,
     },
 }
 
@@ -115,12 +97,6 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     wait::limit(text).ok().filter(|lifetime| !lifetime.is_zero()).ok_or_else(wrong)
 }
 
-impl TokenArgs {
-    pub fn changes(&self) -> bool {
-        !matches!(self.what, TokenCommand::List { .. })
-    }
-}
-
 pub async fn run(args: TokenArgs, session: &mut CliSession) -> Result<(), Exit> {
     match args.what {
         TokenCommand::Create(args) => create(args, session).await,
@@ -128,10 +104,6 @@ pub async fn run(args: TokenArgs, session: &mut CliSession) -> Result<(), Exit> 
             session.format = output.format;
             confirm_credentials(dry_run, session).await
         }
-        TokenCommand::List { output } => {
-            get::print_resources(&ResourceQuery::Tokens { id: None }, output, session).await
-        }
-        TokenCommand::Revoke { id, dry_run } => revoke_token(id, dry_run, session).await,
     }
 }
 

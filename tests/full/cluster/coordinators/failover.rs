@@ -36,7 +36,7 @@ const SCORING: &str = "
 
 /// Takes a savepoint, and returns its id and path.
 pub fn savepoint(ctl: &EfctlClient, job: &str) -> [String; 2] {
-    ctl.efctl(&["savepoint", "create", job, "--wait"]).success();
+    ctl.efctl(&["savepoint", job, "--wait"]).success();
     let savepoints = ctl.savepoints(job).expect("an answer");
     let newest = savepoints.iter().max_by_key(|it| it["epoch"].as_u64()).expect("it was taken");
     ["id", "path"].map(|field| newest[field].as_str().expect("a string").into())
@@ -61,14 +61,14 @@ fn leader_that_was_frozen_changes_nothing_and_serves_no_stale_read() {
     let old = &group.members[frozen].owner;
     old.efctl(&["model", "rollout", "m", "2", "--steps", "10%,50%,100%", "--every", "1s", "--min-rows", "10"])
         .success();
-    let dispose = old.efctl_started(&["savepoint", "dispose", &disposed]);
+    let dispose = old.efctl_started(&["delete", "savepoint", &disposed]);
     wait::lasting(Duration::from_millis(seed() % 30));
     group.signal(frozen, libc::SIGSTOP);
     let since = Instant::now();
 
     let new = &group.members[group.await_leader(frozen)].owner;
     let is_promoted = |model: Value| model["change"]["kind"] == "PROMOTE";
-    assert!(wait::until(PATIENCE, || new.try_json(&["model", "describe", "m"]).is_some_and(is_promoted)));
+    assert!(wait::until(PATIENCE, || new.try_json(&["describe", "model", "m"]).is_some_and(is_promoted)));
     new.efctl(&["model", "rollback", "m"]).success();
     let history = new.json(&["model", "history", "m"]);
     wait::lasting(Duration::from_secs(15).saturating_sub(since.elapsed()));

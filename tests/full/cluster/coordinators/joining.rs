@@ -16,11 +16,11 @@ fn running_cluster_grows_to_three_and_wrong_joins_change_nothing() {
     let flags = group.join_flags(0);
     let with_token = |token: String| [&flags[..3], &[token]].concat();
     let revoked = group.token(0, &["coordinator"]);
-    let tokens = group.ctl.json(&["token", "list"]);
+    let tokens = group.ctl.json(&["get", "tokens"]);
     let ids = tokens.as_array().into_iter().flatten().filter_map(|token| token["id"].as_str());
     group
         .ctl
-        .efctl(&["token", "revoke", ids.into_iter().find(|id| revoked.contains(id)).expect("it is listed")])
+        .efctl(&["delete", "token", ids.into_iter().find(|id| revoked.contains(id)).expect("it is listed")])
         .success();
     let mistakes = [
         (with_token(group.token(0, &["worker"])), "coordinator"),

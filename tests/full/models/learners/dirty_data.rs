@@ -195,7 +195,7 @@ fn federated_learners_keep_their_quality_and_name_the_outlying_site() {
         ));
     }
     for model in Model::list(FEDERATED) {
-        let describe = || cloud.ctl.try_json(&["model", "describe", &model.name()]);
+        let describe = || cloud.ctl.try_json(&["describe", "model", &model.name()]);
         let count_champion_rows = || {
             let described = describe()?;
             let champion = &described["change"]["state"]["aliases"]["champion"];

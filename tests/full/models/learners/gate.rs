@@ -17,7 +17,7 @@ fn train_model(work: &Path, options: &str, input: &str, label: &str) -> Value {
     super::rows(work, &sql);
 
     let described =
-        EfctlRun::new(work, &["model", "--registry", "registry", "describe", "m", "-o", "json"]).done().success();
+        EfctlRun::new(work, &["describe", "model", "m", "--registry", "registry", "-o", "json"]).done().success();
     serde_json::from_str::<Value>(&described.stdout).expect("JSON")["change"]["state"].take()
 }
 
@@ -86,7 +86,7 @@ fn why_names_a_held_version_and_a_lasting_alarm_while_training_continues() {
     let has_champion = || {
         cloud
             .ctl
-            .try_json(&["model", "describe", "m"])
+            .try_json(&["describe", "model", "m"])
             .is_some_and(|it| it["change"]["state"]["aliases"]["champion"].is_u64())
     };
     let read_findings = || cloud.ctl.efctl(&["why"]).stdout;

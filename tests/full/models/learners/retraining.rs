@@ -58,7 +58,7 @@ fn auto_chooses_trees_for_milling_machines() {
         &format!("{declared} SELECT failed AS label, score FROM ML_PREDICT({}, {AI4I_COLUMNS});", part("=")),
     ));
     let described =
-        EfctlRun::new(work.path(), &["model", "--registry", "registry", "describe", "m"]).done().success().stdout;
+        EfctlRun::new(work.path(), &["describe", "model", "m", "--registry", "registry"]).done().success().stdout;
     println!("AUC {auc}\n{described}");
     let table: Vec<&str> = described.lines().skip_while(|line| !line.contains("ALGORITHM")).skip(1).take(6).collect();
     assert!(

@@ -58,7 +58,7 @@ fn start(work: &Path) -> (TestCluster, String) {
 fn command_output_has_documented_json_fields_and_columns() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let (cluster, id) = start(work.path());
-    said(&cluster, &["savepoint", "create", "digits", "--wait"]);
+    said(&cluster, &["savepoint", "digits", "--wait"]);
     for (what, fields, columns, wide) in [
         ("jobs", JOB, "ID NAME STATE PARALLELISM WORKERS RESTARTS CHECKPOINT AGE", "REASON"),
         ("workers", WORKER, "ID STATE TIER SITE FREE SLOTS TASKS CPU MEMORY SEEN", "LABELS"),
@@ -157,9 +157,9 @@ fn job_and_worker_commands_work_as_documented() {
     assert!(kept.iter().all(|row| is_below(&row["path"], &own)), "{kept:?}");
 
     // Savepoints also use the configured directory, unless the command names another.
-    said(&cluster, &["savepoint", "create", "digits", "--wait"]);
-    said(&cluster, &["savepoint", "create", "digits", "given", "--wait"]);
-    let savepoints = cluster.json(&["savepoint", "list", "digits"]);
+    said(&cluster, &["savepoint", "digits", "--wait"]);
+    said(&cluster, &["savepoint", "digits", "given", "--wait"]);
+    let savepoints = cluster.json(&["get", "savepoints", "digits"]);
     let savepoints = savepoints.as_array().expect("a list");
     let below = |place: &str| {
         let place = work.path().join(place);
@@ -168,10 +168,10 @@ fn job_and_worker_commands_work_as_documented() {
     };
     let text = |value: &Value| value.as_str().expect("text").to_string();
     let (first, second) = (text(&below("saves")["id"]), text(&below("given")["path"]));
-    assert_has(&said(&cluster, &["savepoint", "describe", &second]), &["COMPLETED", "GroupAggregate"]);
-    assert_has(&said(&cluster, &["savepoint", "dispose", &second, "--dry-run"]), &["disposed (dry run)"]);
+    assert_has(&said(&cluster, &["describe", "savepoint", &second]), &["COMPLETED", "GroupAggregate"]);
+    assert_has(&said(&cluster, &["delete", "savepoint", &second, "--dry-run"]), &["disposed (dry run)"]);
     assert!(Path::new(&second).exists());
-    said(&cluster, &["savepoint", "dispose", &second]);
+    said(&cluster, &["delete", "savepoint", &second]);
     assert!(wait::until(PATIENCE, || !Path::new(&second).exists()), "its files are gone");
 
     // Rescale a single operator, selected by name.

@@ -428,7 +428,7 @@ fn each_option_of_a_table_is_taken_and_changes_the_plan() {
     let mut wrong = Vec::new();
     for family in FAMILIES {
         std::fs::write(work.path().join("job.sql"), family.sql()).expect("writable");
-        let done = EfctlRun::new(work.path(), &["explain", "job.sql", "--format", "json"]).done();
+        let done = EfctlRun::new(work.path(), &["explain", "job.sql", "--output", "json"]).done();
         if done.code != Some(0) {
             wrong.push(format!("{}: {}", family.with, done.stderr));
             continue;

@@ -83,7 +83,7 @@ impl BenchedJob for EdgeFlowJob {
             Operation::Drain => drop(self.cluster.efctl(&["drain", self.cluster.worker_id(self.leaving)]).success()),
             Operation::Sigterm => self.cluster.signal(ClusterProcessId::Worker(self.leaving), libc::SIGTERM),
             Operation::Replace => {
-                drop(self.cluster.efctl(&["submit", &revised, "--replace", JOB, "--detach"]).success())
+                drop(self.cluster.efctl(&["submit", &revised, "--replace", JOB, "--wait=false"]).success())
             }
             Operation::Rescale(subtasks) => {
                 drop(self.cluster.efctl(&["rescale", JOB, "-p", &subtasks.to_string()]).success())

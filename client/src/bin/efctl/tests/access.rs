@@ -86,15 +86,14 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     assert_eq!(cli(&["login", &fake.url]).connection.coordinator, None);
 
     let table = format!("CURRENT   NAME   COORDINATOR\n*         hall   {}\n", fake.url);
-    assert_eq!(context(&store, &["list"]).as_ref(), Ok(&table));
     assert_eq!(context(&store, &["show"]).as_ref(), Ok(&table));
-    let all = [context(&store, &["list", "-o", "json"]), context(&store, &["show", "-o", "wide"])].concat_ok();
+    let all = [context(&store, &["show", "-o", "json"]), context(&store, &["show", "-o", "wide"])].concat_ok();
     assert!(all.contains("t1") && !all.contains(&token.secret.reveal()), "{all}");
     assert_eq!(
         context(&store, &["use", "other"]).expect_err("there is none").code,
         ef_proto::error::ErrorCode::NotFound
     );
-    assert_eq!(context(&store, &["delete", "hall"]), Ok("context hall deleted\n".into()));
+    store.change(|contexts| contexts.delete("hall")).expect("it is saved");
     assert!(context(&store, &["show"]).expect_err("none is left").message.contains("efctl context use"));
     let target = cli(&["get", "jobs"]).connection.target(CliEnvironment::default()).expect("as ever");
     assert_eq!(target.urls, "http://127.0.0.1:7070");
@@ -115,10 +114,10 @@ async fn mutating_commands_print_their_context() {
     let fake = Fake::start(members);
     for (args, tells) in [
         (&["cancel", "pumps"][..], true),
-        (&["token", "revoke", "t", "--dry-run"], true),
+        (&["delete", "token", "t", "--dry-run"], true),
         (&["ca", "replace"], true),
         (&["ca", "status"], false),
-        (&["token", "list"], false),
+        (&["get", "tokens"], false),
         (&["get", "jobs"], false),
     ] {
         let err = CapturedOutput::default();
@@ -152,16 +151,16 @@ async fn tokens_are_created_listed_and_revoked() {
     ];
     assert_has(&asked, &expected);
     assert_eq!(asked.lines().count(), 3);
-    assert_eq!(efctl(&fake, &["token", "revoke", "t2", "--dry-run"]).await.done(), "token t2 revoked (dry run)\n");
-    assert_eq!(efctl(&fake, &["token", "revoke", "t1"]).await.done(), "token t1 revoked\n");
+    assert_eq!(efctl(&fake, &["delete", "token", "t2", "--dry-run"]).await.done(), "token t2 revoked (dry run)\n");
+    assert_eq!(efctl(&fake, &["delete", "token", "t1"]).await.done(), "token t1 revoked\n");
     let expected = "\
 ID   ROLE       NAME   STATE     USED    EXPIRES-IN   AGE
 t1   worker     -      REVOKED   0/1     23h          1s
 t2   operator   ada    VALID     0/any   -            1s
 t3   viewer     -      VALID     0/2     29d          1s
 ";
-    assert_eq!(efctl(&fake, &["token", "list"]).await.done(), expected);
-    assert_eq!(efctl(&fake, &["token", "revoke", "t9", "--dry-run"]).await.failed(3), "there is no token `t9`");
+    assert_eq!(efctl(&fake, &["get", "tokens"]).await.done(), expected);
+    assert_eq!(efctl(&fake, &["delete", "token", "t9", "--dry-run"]).await.failed(3), "there is no token `t9`");
     for wrong in [&["--role", "worker", "--name", "ada"], &["--role", "admin", "--site", "x"]] {
         efctl(&fake, &[&["token", "create"], &wrong[..]].concat()).await.failed(2);
     }
@@ -173,9 +172,12 @@ t3   viewer     -      VALID     0/2     29d          1s
 #[tokio::test]
 async fn members_are_listed_and_revoked() {
     let fake = Fake::start(members);
-    assert_eq!(efctl(&fake, &["revoke", "worker", "w1", "--dry-run"]).await.done(), "worker w1 revoked (dry run)\n");
-    assert_eq!(efctl(&fake, &["revoke", "worker", "w2"]).await.done(), "worker w2 revoked\n");
-    assert_eq!(efctl(&fake, &["revoke", "site", "w1"]).await.failed(3), "there is no site `w1`");
+    assert_eq!(
+        efctl(&fake, &["delete", "member", "w1", "--role", "worker", "--dry-run"]).await.done(),
+        "worker w1 revoked (dry run)\n"
+    );
+    assert_eq!(efctl(&fake, &["delete", "member", "w2", "--role", "worker"]).await.done(), "worker w2 revoked\n");
+    assert_eq!(efctl(&fake, &["delete", "member", "w1", "--role", "site"]).await.failed(3), "there is no site `w1`");
     let expected = "\
 ROLE     NAME     STATE     TIER   SITE   EXPIRES-IN
 worker   w1       VALID     -      -      60s

@@ -124,7 +124,14 @@ fn mistaken_command_line_gets_the_exact_command() {
         ("cancel hot --savepoint", "stop hot --savepoint"),
         ("apply jobs", "apply -f jobs"),
         ("scale hot 4", "rescale hot -p 4"),
-        ("scale hot --replicas=4", "scale hot -p 4"),
+        ("scale hot -p 4", "rescale hot -p 4"),
+        ("rescale hot --replicas=4", "rescale hot -p 4"),
+        ("model describe failure", "describe model failure"),
+        ("token list", "get token"),
+        ("token revoke t1", "delete token t1"),
+        ("revoke worker w1", "delete member w1"),
+        ("connectors", "get connectors"),
+        ("model pull failure -o m.onnx", "model pull failure --output-file m.onnx"),
         ("stop job hot", "stop hot"),
         ("job stop hot", "stop hot"),
         ("stop hot --wait 30s", "stop hot --wait=30s"),
@@ -157,7 +164,6 @@ fn flag_without_the_expected_effect_gets_a_warning() {
         ("efctl run hot.sql --context plant", "--context is ignored"),
         ("efctl --coordinator data run hot.sql", "`efctl submit` runs a job in a cluster"),
         ("efctl explain hot.sql --context plant", "--places"),
-        ("efctl model pull failure -o json", "named `json`"),
         ("efctl submit hot.sql -D a=1 -D a=2", "-D a is given again"),
     ] {
         let matches = Cli::command().try_get_matches_from(split_words(line)).expect(line);

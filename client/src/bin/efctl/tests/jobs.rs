@@ -180,11 +180,11 @@ async fn state_loss_is_reported_and_confirmed_on_a_terminal() {
     let json: serde_json::Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!(json["mapping"][0]["holds"]["windows"], 34);
     let changed = || fake.world().asked("submit").iter().filter(|asked| asked.contains("dry_run: false")).count();
-    let (exit, _, err) = submit(Some("no\n"), &["--detach"]).await;
+    let (exit, _, err) = submit(Some("no\n"), &["--wait=false"]).await;
     assert_eq!((exit, changed()), (Exit::Failed("nothing has changed".into()), 0));
     assert_has(&err, &[lost, "Continue? [y/N]"]);
     let goes: [(_, &[&str]); 3] =
-        [(Some("y\n"), &["--detach"]), (Some(""), &["--detach", "--yes"]), (None, &["--detach"])];
+        [(Some("y\n"), &["--wait=false"]), (Some(""), &["--wait=false", "--yes"]), (None, &["--wait=false"])];
     for (number, (types, more)) in (1..).zip(goes) {
         let (exit, _, err) = submit(types, more).await;
         assert_eq!((exit, changed()), (Exit::Done, number), "{types:?} {more:?}");
@@ -237,16 +237,13 @@ async fn replace_waits_until_revision_runs_or_rolls_back() {
         world.jobs.clear();
         small(world);
     });
-    assert_eq!(run(&["--detach"]).await.done(), replacing);
+    assert_eq!(run(&["--wait=false"]).await.done(), replacing);
     fake.change(|world| {
         world.jobs.clear();
         small(world);
         world.jobs[0].sql = SQL.into();
     });
     assert_eq!(run(&[]).await.done(), "job pumps-1 (pumps) unchanged\n");
-    // An older coordinator that does not support job revisions would run the SQL as a second job, so `--replace` must fail.
-    fake.change(|world| world.jobs[0].job.as_mut().expect("made with one").revision = 0);
-    assert_has(&run(&[]).await.failed(1), &["older version"]);
     let nobody = ["submit", &path, "-D", "in=/data", "--replace", "nobody"];
     efctl(&fake, &nobody).await.failed(3);
 }

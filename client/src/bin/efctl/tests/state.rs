@@ -67,43 +67,42 @@ async fn savepoints_are_made_listed_described_and_disposed_of() {
         small(world);
         world.savepoint_states.extend(["IN_PROGRESS", "COMPLETED"]);
     });
-    let out = efctl(&fake, &["savepoint", "create", "pumps", "/save", "--wait"]).await.done();
+    let out = efctl(&fake, &["savepoint", "pumps", "/save", "--wait"]).await.done();
     let expected = "\
 savepoint sp-1 of job pumps-1 (pumps) started
 savepoint sp-1 completed in 1.00s: 2000.0kB in /save/savepoint-pumps-1-sp-1
 ";
     assert_eq!(out, expected);
-    for list in [["savepoint", "list", "pumps"], ["get", "savepoints", "pumps-1"]] {
+    for list in [["get", "savepoints", "pumps"], ["get", "savepoints", "pumps-1"]] {
         assert_has(
             &efctl(&fake, &list).await.done(),
             &["ID     JOB", "sp-1   pumps-1", "/save/savepoint-pumps-1-sp-1"],
         );
     }
-    assert_has(&efctl(&fake, &["sp", "ls"]).await.done(), &["sp-1   pumps-1"]);
+    assert_has(&efctl(&fake, &["get", "sp"]).await.done(), &["sp-1   pumps-1"]);
     let json = efctl(&fake, &["get", "sp", "-o", "json"]).await.done();
     assert_eq!(serde_json::from_str::<serde_json::Value>(&json).expect("JSON")[0]["epoch"], 7);
-    let described = efctl(&fake, &["savepoint", "describe", "sp-1"]).await.done();
+    let described = efctl(&fake, &["describe", "savepoint", "sp-1"]).await.done();
     assert_has(&described, &["State:    COMPLETED", "Epoch:            7"]);
-    assert_eq!(efctl(&fake, &["describe", "savepoint", "sp-1"]).await.done(), described);
-    assert_eq!(efctl(&fake, &["savepoint", "dispose", "sp-1"]).await.done(), "savepoint sp-1 disposed\n");
-    assert_has(&efctl(&fake, &["savepoint", "describe", "sp-1"]).await.done(), &["State:    DISPOSED"]);
+    assert_eq!(efctl(&fake, &["delete", "savepoint", "sp-1"]).await.done(), "savepoint sp-1 disposed\n");
+    assert_has(&efctl(&fake, &["describe", "savepoint", "sp-1"]).await.done(), &["State:    DISPOSED"]);
 }
 
 #[tokio::test]
 async fn savepoint_continues_after_timeout_or_interrupt() {
     let fake = Fake::start(small);
-    let message = efctl(&fake, &["savepoint", "create", "pumps", "--wait=10ms"]).await.failed(4);
+    let message = efctl(&fake, &["savepoint", "pumps", "--wait=10ms"]).await.failed(4);
     assert_eq!(message, "savepoint sp-1 is IN_PROGRESS after 10ms");
     let efctl = Efctl::new();
     efctl.interrupt.notify_one();
-    assert_eq!(efctl.run(&fake.url, &["savepoint", "create", "pumps", "--wait"]).await, Exit::Interrupted);
+    assert_eq!(efctl.run(&fake.url, &["savepoint", "pumps", "--wait"]).await, Exit::Interrupted);
     assert_has(&efctl.err.text(), &["savepoint sp-2 continues"]);
 }
 
 #[tokio::test]
 async fn relative_paths_are_sent_as_absolute_paths() {
     let fake = Fake::start(small);
-    efctl(&fake, &["savepoint", "create", "pumps", "saves"]).await.done();
+    efctl(&fake, &["savepoint", "pumps", "saves"]).await.done();
     let here = std::env::current_dir().expect("a directory").join("saves");
     assert_has(fake.world().asked("create_savepoint")[0], &[&format!("directory: \"{}\"", here.display())]);
 }
