@@ -79,9 +79,13 @@ impl Agent {
             let channel = up.borrow_and_update().as_ref().map(|parent| parent.channel.clone());
             let session = async {
                 while let Some(parent) = channel.clone().map(SiteManagementClient::new) {
-                    tokio::select! {
-                        _ = self.follow(parent.clone()) => {}
-                        _ = self.report(parent) => {}
+                    let ended = tokio::select! {
+                        ended = self.follow(parent.clone()) => ended,
+                        ended = self.report(parent) => ended,
+                    };
+                    // The parent runs without the management of sites.
+                    if ended.is_err_and(|status| status.code() == Code::Unimplemented) {
+                        break;
                     }
                     self.set_directives(SiteDirectives::default());
                     sleep(RETRY).await;
