@@ -200,7 +200,7 @@ mod tests {
         }
         let rows = table::CALLS.iter().flat_map(|(_, calls)| *calls);
         assert_eq!(rows.clone().find(|call| !ef_proto::wire::METHODS.contains(call)), None);
-        assert_eq!(rows.count(), ef_proto::wire::METHODS.len() - 2, "a method has two rows");
+        assert_eq!(rows.count(), ef_proto::wire::METHODS.len() - 1, "a method has two rows");
         assert_eq!(needs("/edgeflow.control.v1.Control/Unheard"), None);
     }
 

@@ -40,7 +40,7 @@ fn job_is_scaled_stopped_and_restored_with_every_row_once() {
     assert_reports(run(ctl, "submit counts.sql --from-savepoint latest"), 3, "efctl get savepoints");
     assert_eq!(ctl.json(&["submit", "counts.sql", "--until", "running"])["name"], "counts");
     assert_eq!(ctl.json(&["savepoint", "counts", "--wait"])["state"], "COMPLETED");
-    run(ctl, "scale counts -p 2 --wait").success();
+    run(ctl, "rescale counts -p 2 --wait").success();
     feeder.await_progress();
     run(ctl, "stop --savepoint counts --wait").success();
 

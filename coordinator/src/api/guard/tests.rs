@@ -148,7 +148,7 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
             "Link" => ".....xx---",
             // The coordinator does not implement the exchange's methods, so every caller that can connect gets that
             // answer rather than a denial.
-            "Channel" | "Channels" => "xxxxxxx---",
+            "Channels" => "xxxxxxx---",
             _ => ".xxx...---",
         };
         let mut found = String::new();
