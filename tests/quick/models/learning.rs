@@ -125,10 +125,8 @@ fn registered_file_is_compared_with_its_profile_and_its_parent() {
     assert_eq!(objects(&efctl("test m 1 it's.csv").success().stdout)[21]["y"], 42.0);
     efctl("pull m 2").success();
     assert_eq!(std::fs::read(work.path().join("m-2.onnx")).ok(), Some(onnx::linear(&[2.0], 0.01)));
-    assert_eq!(
-        [efctl("promote m 3").code, efctl("describe other").code, efctl("rollback m").code],
-        [3, 3, 1].map(Some)
-    );
+    let unknown = EfctlRun::new(work.path(), &["describe", "model", "other", "--registry", "registry"]).done();
+    assert_eq!([efctl("promote m 3").code, unknown.code, efctl("rollback m").code], [3, 3, 1].map(Some));
 
     let text = format!(
         "{COUNTED} CREATE MODEL m INPUT (x DOUBLE) OUTPUT (y DOUBLE, v BIGINT METADATA FROM 'version') WITH ('provider' = 'registry');"
