@@ -35,7 +35,7 @@ pub struct Manifest {
     /// The ML model versions that the job uses for the rows after this checkpoint.
     #[serde(default, skip_serializing_if = "ModelAssignment::is_empty")]
     pub models: ModelAssignment,
-    /// The [`Plan::state_description`] of the plan that took the checkpoint.
+    /// The [`crate::plan::Plan::state_description`] of the plan that took the checkpoint.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub state_description: String,
     /// What the job had lost up to this checkpoint, over all of its restarts. `None`: nothing.
