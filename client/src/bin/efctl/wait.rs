@@ -49,6 +49,7 @@ impl WaitArgs {
         self.wait.is_some_and(|limit| limit != WaitLimit::NoWait)
     }
 
+    #[cfg(feature = "embedded")]
     pub fn is_given(self) -> bool {
         self.wait.is_some()
     }
