@@ -10,6 +10,8 @@ stamp=$2
 git init --quiet --initial-branch main "$checkout"
 cd "$checkout"
 git fetch --quiet --update-shallow "$repository" HEAD
+# Without this, git would replace each file that was written again with the same content.
+git update-index -q --refresh
 git checkout --quiet --force --detach FETCH_HEAD
 git clean --quiet -ffdx
 ln -sfn "$repository/../shared" ../shared
