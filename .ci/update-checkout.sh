@@ -7,7 +7,7 @@ repository=$PWD
 checkout=$1
 stamp=$2
 
-git init --quiet --initial-branch main "$checkout"
+git -c init.defaultBranch=main init --quiet "$checkout"
 cd "$checkout"
 git fetch --quiet --update-shallow "$repository" HEAD
 # Without this, git would replace each file that was written again with the same content.
