@@ -25,7 +25,10 @@ fn released_flags_exist() {
     let work = work.path();
     let sql = "CREATE TABLE t (n INT) WITH ('connector' = 'datagen', 'tier' = 'device'); SELECT n FROM t";
     let standalone = program::build(work, sql, &["--tier", "device"]);
-    let (flags, mut helps, mut missing) = (read_list("flags.txt"), BTreeMap::new(), Vec::new());
+
+    let flags = read_list("flags.txt");
+    let mut helps = BTreeMap::new();
+    let mut missing = Vec::new();
     for line in flags.lines() {
         let (command, flag) = line.rsplit_once(' ').expect("a command and a flag");
         let words: Vec<&str> = command.split(' ').collect();
