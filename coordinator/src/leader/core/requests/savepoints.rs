@@ -63,8 +63,9 @@ impl RequestHandler<'_> {
         let path = record.map_or(request.savepoint, |record| record.path.clone());
         let deletion = LeaderEffect::DeleteSavepoint { id: self.request_id, savepoint: savepoint_id.clone(), path };
 
-        if !savepoint_id.is_empty() {
-            // Record first: this process may be deposed or killed at any moment, and its successor must not offer the savepoint.
+        // A single coordinator deletes first: on a full disk, its log could not take the record.
+        if self.view.meta.group.is_replicated() && !savepoint_id.is_empty() {
+            // Record first: this process may be deposed at any moment, and its successor must not offer the savepoint.
             self.outbox.propose_then_emit(MetaCommand::SavepointDisposing { id: savepoint_id }, deletion);
         } else {
             self.outbox.push(deletion);
